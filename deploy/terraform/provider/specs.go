@@ -66,7 +66,7 @@ func nameOnlyTask(service any) {
 		return
 	}
 	task["name"] = "main"
-	if task["postgres"] != nil || task["redis"] != nil || task["mariadb"] != nil {
+	if task["postgres"] != nil || task["redis"] != nil || task["valkey"] != nil || task["mariadb"] != nil {
 		task["name"] = "server"
 	}
 }

@@ -16,15 +16,21 @@ pub const MAX_AGE: Duration = Duration::from_secs(60);
 /// A test must fail this often in succession before its probe has failed. The count protects a host that was paused.
 const ATTEMPTS: u32 = 3;
 
-/// The latest outcome of each probe, with its time. Clones share them.
+/// The latest outcome of each probe, with the time at which it expires. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Probes(watch::Sender<BTreeMap<Probe, (Outcome, Instant)>>);
 
 impl Probes {
     /// Records the outcome of a probe that has just ended. A probe that exceeds its time limit has failed.
     pub fn record(&self, probe: Probe, outcome: Outcome) {
+        self.record_for(probe, outcome, MAX_AGE);
+    }
+
+    /// Like [`Self::record`], for a probe that is repeated less often.
+    pub fn record_for(&self, probe: Probe, outcome: Outcome, max_age: Duration) {
         self.0.send_if_modified(|all| {
-            all.insert(probe, (outcome.clone(), Instant::now())).is_none_or(|(before, _)| before != outcome)
+            all.insert(probe, (outcome.clone(), Instant::now() + max_age))
+                .is_none_or(|(before, _)| before != outcome)
         });
     }
 
@@ -36,7 +42,7 @@ impl Probes {
     /// Returns as many recent outcomes as a report holds, failures first.
     #[must_use]
     pub fn recent(&self) -> BTreeMap<Probe, Outcome> {
-        self.remove(|_, at| at.elapsed() > MAX_AGE);
+        self.remove(|_, expiry| Instant::now() > expiry);
         let all = self.0.borrow();
         let outcomes = all.iter().map(|(probe, (outcome, _))| (probe.clone(), outcome.clone()));
         let (passed, failed): (Vec<_>, Vec<_>) =

@@ -35,12 +35,15 @@ pub mod kind {
     pub const DOCKER: &str = "docker";
     /// The same for Podman.
     pub const PODMAN: &str = "podman";
-    /// The programs that a database instance needs for an election and a restart can be loaded. Only failures are reported.
+    /// The programs that a database instance needs for an election and a restart can be loaded, and its extensions are
+    /// installed. Only failures are reported.
     pub const PROGRAMS: &str = "programs";
     /// The write to a volume finds a free block and a free inode. Only failures are reported.
     pub const SPACE: &str = "space";
     /// A volume has a reserve of inodes. Only failures are reported.
     pub const INODES: &str = "inodes";
+    /// A monitoring system has read this host's metrics. Only successes are reported.
+    pub const SCRAPE: &str = "scrape";
     /// The guard can drop the packets of suspended tasks. Only failures are reported, and no decision depends on them.
     pub const PACKET_FILTER: &str = "packet-filter";
 }

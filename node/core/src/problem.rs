@@ -2,6 +2,7 @@
 
 pub mod kind;
 pub mod local_data;
+pub mod monitoring;
 pub mod public_ports;
 pub mod replication;
 pub mod runbook;
@@ -70,6 +71,7 @@ impl Problem {
             kind::DATABASE_REPAIRED,
             kind::CONTAINERS_ISOLATED,
             kind::NO_BACKUP,
+            kind::UNMONITORED,
             kind::RESTORE_KEEPS_DATA,
         ]
         .contains(&self.kind.as_str())

@@ -30,6 +30,8 @@ pub const CONFIG_VARIABLE: &str = "MUSTER_REPLICA";
 pub const PASSWORD_VARIABLE: &str = "MUSTER_REPLICATION_PASSWORD";
 /// The environment variable that holds the password of PostgreSQL's superuser, if it has one.
 pub const SUPERUSER_PASSWORD_VARIABLE: &str = "MUSTER_SUPERUSER_PASSWORD";
+/// The environment variable that holds the key of the CA for PostgreSQL's certificates.
+pub const TLS_AUTHORITY_VARIABLE: &str = "MUSTER_TLS_AUTHORITY";
 
 /// The settings that are fixed for one run.
 #[derive(Clone, Debug, Serialize, Deserialize)]

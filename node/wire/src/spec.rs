@@ -139,6 +139,7 @@ fn replication_to_proto(replication: Replication) -> v1::PromotableMode {
     let confirmed_by = replication.confirmed_by();
     v1::PromotableMode {
         count: replication.count,
+        grows: replication.grows,
         confirmed_by,
         confirmed_by_stated: replication.with_bare_number(confirmed_by) != replication,
         go_on_when_alone: replication.when_alone == WhenAlone::GoOn,
@@ -149,6 +150,7 @@ fn replication_to_proto(replication: Replication) -> v1::PromotableMode {
 fn replication_from_proto(mode: v1::PromotableMode) -> Replication {
     let stated = Replication {
         count: mode.count,
+        grows: mode.grows,
         confirmations: Confirmations::Stated(mode.confirmed_by),
         when_alone: if mode.go_on_when_alone { WhenAlone::GoOn } else { WhenAlone::Wait },
         max_lag: mode.max_lag,

@@ -1,8 +1,8 @@
 //! The service files that `service init` prints.
 
-/// The names of the templates: one for each driver, and one for a job.
+/// The names of the templates: one for each driver and each short form of one, and one for a job.
 pub fn names() -> Vec<&'static str> {
-    [muster_core::spec::Driver::NAMES, &["job"]].concat()
+    [muster_core::spec::Driver::NAMES, &["redis", "valkey", "mariadb", "job"]].concat()
 }
 
 /// The template of a driver; `NAME` stands for the service's name.
@@ -13,6 +13,11 @@ pub fn template(driver: &str, name: &str) -> Option<String> {
         "unit" => UNIT,
         "container" => CONTAINER,
         "postgres" => POSTGRES,
+        "redis" => REDIS,
+        "valkey" => {
+            return Some(REDIS.replace("redis", "valkey").replace("Redis", "Valkey").replace("NAME", name));
+        }
+        "mariadb" => MARIADB,
         "vip" => VIP,
         "claim" => CLAIM,
         "job" => JOB,
@@ -155,36 +160,24 @@ ports = ["service:8080:80"]     # on the node's service address; "8080:80" opens
 tcp = "127.0.0.1:8080"          # or exec = ["/path/to/check"], which runs in the container
 "#;
 
-const POSTGRES: &str = r#"# A PostgreSQL database with one primary and two standbys. Install the server package on each host.
-# Password: musterctl secret create NAME-replication
+const POSTGRES: &str = r#"# A PostgreSQL database with a primary, and up to two standbys as hosts allow. Install the server package on each host.
 # Validate: musterctl service validate -f FILE
 # Apply:    musterctl service apply -f FILE
+# Connect:  give a task the variable DATABASE_URL, with the value { url="NAME/app" }
 [[service]]
 name = "NAME"
-mode = "promotable"
-count = 3                       # instances, including the primary
-confirmed_by = 1                # standbys that must have a commit before it is acknowledged
 # when_alone = "wait"           # with too few standbys, commits wait; or: go-on
-
-# Clients connect to port 15432 of any node, which leads to the primary. During a failover, new connections wait.
-[[service.port]]
-name = "sql"
-port = 5432                     # the server's port
-publish = 15432                 # open on all addresses of every node; see [balancer] in agent.toml
 
 [[service.task]]
 name = "server"
 [service.task.postgres]
-version = 15                    # Debian's or Ubuntu's package; for another build, set bin instead
-data = "/var/lib/postgresql/15/NAME"
-password = { secret = "NAME-replication" }
-hba = ["host all all 10.0.0.0/24 scram-sha-256"]    # must include the nodes, from which forwarded connections come
-# adopt = "db1"                 # start from the existing data directory on this node
-# port = 5432
+databases.app = {}              # creates the database, its role and its password
+# databases.search.extensions = ["pg_trgm"]
+# tls = true                    # with certificates that Muster issues and renews
+# version = 15                  # default: the newest one that is installed
 # parameters = { max_connections = 200 }
-# archive_command = "test ! -f /mnt/archive/%f && cp %p /mnt/archive/%f"
-# restore_command = "cp /mnt/archive/%f %p"
-# tls = { certificate = "/etc/ssl/certs/db.pem", key = "/etc/ssl/private/db.key" }
+# hba = ["auto", "host app app 10.0.1.0/24 scram-sha-256"]    # auto: the declared roles, from the cluster's hosts
+# adopt = "db1"                 # start from the existing data on this node; also set data
 
 # A virtual IP that follows the primary.
 # [[service.task]]
@@ -192,6 +185,31 @@ hba = ["host all all 10.0.0.0/24 scram-sha-256"]    # must include the nodes, fr
 # only = "primary"
 # [service.task.vip]
 # address = "10.0.0.50"
+"#;
+
+const REDIS: &str = r#"# Redis with a primary, and up to two standbys as hosts allow. Install the package redis-server on each host.
+# Validate: musterctl service validate -f FILE
+# Apply:    musterctl service apply -f FILE
+# Connect:  give a task the variable REDIS_URL, with the value { url="NAME" }
+[[service]]
+name = "NAME"
+
+[[service.task]]
+[service.task.redis]
+# options = ["--maxmemory", "1gb"]
+# password = { secret = "NAME-password" }     # default: a generated secret of this name
+"#;
+
+const MARIADB: &str = r#"# MariaDB with a primary, and up to two standbys as hosts allow. Prepare each host with 'musterctl setup --with mariadb'.
+# Validate: musterctl service validate -f FILE
+# Apply:    musterctl service apply -f FILE
+# Connect:  to port 13306 of any node, which leads to the primary
+[[service]]
+name = "NAME"
+
+[[service.task]]
+[service.task.mariadb]
+# options = ["--innodb-buffer-pool-size=1G"]
 "#;
 
 const VIP: &str = r#"# A Muster service with a virtual IP (VIP) that moves with it.

@@ -19,17 +19,24 @@ mod routes;
 mod usage;
 mod volumes;
 
+use std::time::Duration;
+
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
+use muster_core::probe::{Outcome, Probe, kind};
 
 use self::family::Page;
 use crate::handles::Handles;
 
 /// The text format that is written.
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// The cluster counts as monitored for so long after a scrape. Prometheus regards a series as stale after the same time.
+const SCRAPE_MEMORY: Duration = Duration::from_secs(300);
 
 pub(super) async fn render(State(handles): State<Handles>) -> impl IntoResponse {
+    handles.problems.probes.record_for(Probe::of_host(kind::SCRAPE), Outcome::Passed, SCRAPE_MEMORY);
+
     let usage = usage::render(&handles).await;
     let status = crate::local_status(&handles).await;
     let route_list = crate::local_routes(&handles).await;

@@ -1,11 +1,12 @@
 //! Completes the short forms in an `apply`, and creates the secrets that it declares as generated.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_auth::api_error::ApiError;
 use muster_core::id::{Revision, SecretName};
 use muster_core::spec::ServiceSpec;
+use muster_core::state::completion::Generated;
 use muster_core::state::secret::Secret;
 use muster_core::state::{State, features};
 use muster_proto::v1;
@@ -23,11 +24,11 @@ impl Operations {
         &self,
         context: &CallContext,
         messages: &mut Vec<v1::ServiceSpec>,
-    ) -> OpResult<BTreeSet<SecretName>> {
+    ) -> OpResult<BTreeMap<SecretName, Generated>> {
         let has_short_form =
             messages.iter().flat_map(|spec| &spec.tasks).any(|task| task.shorthand.is_some());
         if !has_short_form {
-            return Ok(BTreeSet::new());
+            return Ok(BTreeMap::new());
         }
 
         // An outdated state could lack a service or a secret, whose values would then be chosen again.
@@ -48,13 +49,10 @@ impl Operations {
     pub(super) async fn generate_secrets(
         &self,
         context: &CallContext,
-        names: &BTreeSet<SecretName>,
+        secrets: &BTreeMap<SecretName, Generated>,
     ) -> OpResult<()> {
-        for name in names {
-            let mut random = [0; GENERATED_BYTES];
-            getrandom::fill(&mut random).map_err(|error| ApiError::Internal(error.to_string()))?;
-            let value: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
-
+        for (name, content) in secrets {
+            let value = generate(*content).map_err(ApiError::Internal)?;
             let request = v1::PutSecretRequest {
                 name: name.to_string(),
                 value: value.into_bytes().into(),
@@ -75,6 +73,19 @@ impl Operations {
     }
 }
 
+fn generate(content: Generated) -> Result<String, String> {
+    match content {
+        Generated::Password => {
+            let mut random = [0; GENERATED_BYTES];
+            getrandom::fill(&mut random).map_err(|error| error.to_string())?;
+            Ok(random.iter().map(|byte| format!("{byte:02x}")).collect())
+        }
+        Generated::PrivateKey => {
+            muster_tls::KeyPair::generate().map(|key| key.to_pem()).map_err(|error| error.to_string())
+        }
+    }
+}
+
 /// The newest major version of the PostgreSQL server packages on this host. A client package has a directory too.
 fn newest_postgres() -> Option<u32> {
     let directories = std::fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
@@ -83,9 +94,9 @@ fn newest_postgres() -> Option<u32> {
 }
 
 /// The state in which the secrets that `apply` would generate already exist.
-pub(super) fn with_secrets(state: &State, names: BTreeSet<SecretName>) -> State {
+pub(super) fn with_secrets(state: &State, secrets: BTreeMap<SecretName, Generated>) -> State {
     let mut state = state.clone();
-    for name in names {
+    for name in secrets.into_keys() {
         let secret = Secret::placeholder(state.revision, state.now);
         state.secrets.insert(name, Arc::new(secret));
     }

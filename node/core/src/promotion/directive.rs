@@ -1,6 +1,6 @@
 //! The desired state of one instance. A directive is complete, so it can be repeated, and any number can be skipped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -50,6 +50,8 @@ pub struct Directive {
     pub is_wanted: bool,
     /// The host name or IP address of each member that has a node.
     pub peers: BTreeMap<MemberId, String>,
+    /// The addresses at which clients reach its own node, other than that in `peers`.
+    pub further_addresses: Vec<String>,
     /// The members to which it tests a replication connection, each with its run.
     pub probed: BTreeMap<MemberId, u64>,
     /// Whether the cluster stores the outcomes of probes, which needs feature level 15.
@@ -84,6 +86,8 @@ pub struct Settings {
     pub hba: Vec<String>,
     /// The source and the rate of the next copy.
     pub copy: CopySettings,
+    /// The extensions of the declared databases that have any.
+    pub extensions: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// The role of an instance.

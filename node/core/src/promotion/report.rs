@@ -18,7 +18,7 @@ pub const MAX_TEXT_BYTES: usize = 1024;
 /// The most parameters that a report lists as waiting for a restart.
 const MAX_PENDING_RESTART: usize = 32;
 /// Each declared database has an owner, and may have an alternate role.
-const MAX_DECLARED_ROLES: usize = 2 * MAX_DATABASES;
+const MAX_DECLARED_ROLES: usize = 3 * MAX_DATABASES;
 
 /// The state of one instance, as its task reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,13 +1,11 @@
 //! The key `backup`, and the data of a service that can be backed up (BACKUPS.md B7).
 
-use std::fmt;
 use std::time::Duration;
 
-use serde::de::value::MapAccessDeserializer;
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::duration::Time;
-use super::file::table::table;
+use super::file::table::{SwitchOrTable, switch_or_table, table};
 use super::validate::{SpecError, wrong};
 use super::{Mode, PostgresSpec, ServiceSpec};
 
@@ -72,31 +70,10 @@ pub enum BackupEntry {
 
 impl<'de> Deserialize<'de> for BackupEntry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Value;
-        impl<'de> de::Visitor<'de> for Value {
-            type Value = BackupEntry;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("false, or a table with schedule and keep")
-            }
-
-            fn visit_bool<E: de::Error>(self, is_enabled: bool) -> Result<BackupEntry, E> {
-                Ok(BackupEntry::Enabled(is_enabled))
-            }
-
-            /// The parser passes a scalar as text if no type was requested.
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<BackupEntry, E> {
-                let value = text.to_ascii_lowercase().parse();
-                value
-                    .map(BackupEntry::Enabled)
-                    .map_err(|_| E::invalid_value(de::Unexpected::Str(text), &self))
-            }
-
-            fn visit_map<A: de::MapAccess<'de>>(self, map: A) -> Result<BackupEntry, A::Error> {
-                BackupSettingsEntry::deserialize(MapAccessDeserializer::new(map)).map(BackupEntry::Settings)
-            }
-        }
-        deserializer.deserialize_any(Value)
+        Ok(match switch_or_table(deserializer, "false, or a table with schedule and keep")? {
+            SwitchOrTable::Switch(is_enabled) => Self::Enabled(is_enabled),
+            SwitchOrTable::Table(settings) => Self::Settings(settings),
+        })
     }
 }
 

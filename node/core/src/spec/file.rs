@@ -280,7 +280,8 @@ table!(
 );
 
 table!(
-    /// A task. It has exactly one driver table: `exec`, `container`, `unit`, `ocf`, `vip`, `claim`, `postgres`, `redis` or `mariadb`.
+    /// A task. It has exactly one driver table: `exec`, `container`, `unit`, `ocf`, `vip`, `claim`, `postgres`, `redis`, `valkey` or
+    /// `mariadb`.
     TaskEntry, "task" {
         /// The name, unique in the service. Default for the only task: `server` if it is a database, and otherwise `main`.
         name: Option<TaskName>,
@@ -318,8 +319,10 @@ table!(
         claim: Option<ClaimEntry>,
         /// Driver: runs a replicated PostgreSQL server.
         postgres: Option<PostgresEntry>,
-        /// Driver: runs a replicated Redis or Valkey server.
+        /// Driver: runs a replicated Redis server.
         redis: Option<EngineEntry>,
+        /// Driver: runs a replicated Valkey server.
+        valkey: Option<EngineEntry>,
         /// Driver: runs a replicated MariaDB server.
         mariadb: Option<EngineEntry>,
         /// The commands that promote and replicate a database that the `exec` driver runs.

@@ -23,6 +23,8 @@ pub const NODE_PLACEHOLDER: &str = "${MUSTER_NODE}";
 pub struct Replication {
     /// The number of instances, including the primary.
     pub count: u32,
+    /// Whether the file omits `count`, which then rises to [`DEFAULT_COUNT`] as hosts join.
+    pub grows: bool,
     /// The key `confirmed_by`; see [`Self::confirmed_by`] for the effective value.
     pub confirmations: Confirmations,
     /// The behaviour with fewer standbys than that.
@@ -37,6 +39,7 @@ impl Replication {
     pub fn new(count: u32) -> Self {
         Self {
             count,
+            grows: false,
             confirmations: Confirmations::Unset,
             when_alone: WhenAlone::Wait,
             max_lag: DEFAULT_MAX_LAG,
@@ -248,8 +251,12 @@ impl TaskSpec {
         task.files.iter_mut().for_each(super::FileSpec::clear_live_settings);
         task.role.iter_mut().for_each(|role| (role.adopt, role.dump, role.load) = Default::default());
         if let Driver::Postgres(postgres) = &mut task.driver {
+            let has_extensions = !postgres.settings.extensions.is_empty();
             (postgres.settings, postgres.adopt) = Default::default();
             // Only the presence of these keys counts, because a runner of an earlier release would ignore them.
+            if has_extensions {
+                postgres.settings.extensions.entry(String::new()).or_default();
+            }
             for passwords in [&mut postgres.databases, &mut postgres.alternate_passwords] {
                 if !passwords.is_empty() {
                     *passwords = [(String::new(), postgres.password.clone())].into();

@@ -32,11 +32,12 @@ pub struct Shorthand {
 }
 
 impl ServiceSpec {
-    /// Whether this spec from a file equals a stored one, in which the URLs have been resolved.
+    /// Whether this spec from a file equals a stored one, in which the URLs and the count have been derived.
     #[must_use]
     pub fn restates(&self, stored: &Self) -> bool {
         let has_urls = self.tasks.iter().any(|task| !task.shorthand.urls.is_empty());
-        self == stored || (has_urls && ServiceEntry::from(self) == ServiceEntry::from(stored))
+        let is_derived = has_urls || self.omits(Omitted::Count);
+        self == stored || (is_derived && ServiceEntry::from(self) == ServiceEntry::from(stored))
     }
 
     /// The spec as it would be printed after it has replaced `previous`, for a comparison of the two.

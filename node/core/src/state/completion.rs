@@ -1,19 +1,28 @@
 //! Fills in the values of [short forms](crate::spec::shorthand) that depend on the cluster, before specs are proposed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use super::{Node, State, labels};
+use super::growth::derived_count;
+use super::{Node, State};
 use crate::id::{SecretName, ServiceName};
 use crate::promotion::Settings;
 use crate::refusal::Refusal;
 use crate::spec::driver::postgres::{DERIVED, LISTEN_ADDRESSES};
-use crate::spec::replication::DEFAULT_COUNT;
 use crate::spec::shorthand::defaults::{Omitted, PUBLISH_OFFSET};
-use crate::spec::{Mode, PostgresSpec, ServiceSpec, TaskSpec};
+use crate::spec::{PostgresSpec, ServiceSpec, TaskSpec};
 
 /// The ports after a database's usual one that are tried if that is taken.
 const PORT_CHOICES: u16 = 100;
+
+/// The content of a secret that `apply` generates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Generated {
+    /// Random text.
+    Password,
+    /// The private key of a CA.
+    PrivateKey,
+}
 
 impl State {
     /// Completes the specs of one `apply`. Returns the secrets that must be generated first. `installed` is the newest
@@ -25,7 +34,7 @@ impl State {
         &self,
         specs: &mut [ServiceSpec],
         installed: Option<u32>,
-    ) -> Result<BTreeSet<SecretName>, Refusal> {
+    ) -> Result<BTreeMap<SecretName, Generated>, Refusal> {
         for spec in &mut *specs {
             if let Some(service) = self.services.get(&spec.name) {
                 spec.inherit(&service.spec);
@@ -38,10 +47,15 @@ impl State {
                 .map_err(|why| Refusal::InvalidService { service: spec.name.clone(), why })?;
         }
 
-        let mut missing = BTreeSet::new();
+        let mut missing = BTreeMap::new();
         for task in specs.iter_mut().flat_map(|spec| &mut spec.tasks) {
             let generated = std::mem::take(&mut task.shorthand.generated);
-            missing.extend(generated.into_iter().filter(|name| !self.secrets.contains_key(name)));
+            let authority = task.driver.as_postgres().and_then(|postgres| postgres.tls_authority.as_ref());
+            for name in generated.into_iter().filter(|name| !self.secrets.contains_key(name)) {
+                let content =
+                    if authority == Some(&name) { Generated::PrivateKey } else { Generated::Password };
+                missing.insert(name, content);
+            }
         }
 
         let databases: Vec<ServiceSpec> =
@@ -90,20 +104,10 @@ impl State {
             spec.set_server_port(free.ok_or("none of its usual ports is free; set port in its task")?);
         }
 
-        // It never shrinks, because the loss of a host must not lower `confirmed_by`.
-        if let (true, Mode::Promotable(replication)) = (spec.omits(Omitted::Count), spec.mode) {
-            let is_guarded = self.guards_secrets(spec);
-            let suitable =
-                self.nodes.values().filter(|node| labels::suits(node, &node.all_labels(), is_guarded, spec));
-            let is_available = |node: &Node| {
-                let has_programs = self.session_of(node.id).is_some_and(|it| it.lacks(spec).next().is_none());
-                has_programs && !node.cordoned && !spec.read_only_standbys.contains_key(&node.name)
-            };
-            let hosts = suitable.filter(|node| is_available(node)).count();
-            let possible = u32::try_from(hosts).unwrap_or(u32::MAX).clamp(1, DEFAULT_COUNT);
-            let exists =
-                self.services.get(&spec.name).is_some_and(|service| service.spec.mode.is_promotable());
-            spec.set_count(if exists { possible.max(replication.count) } else { possible });
+        // An existing database has inherited its count, and grows by itself.
+        let exists = self.services.get(&spec.name).is_some_and(|service| service.spec.mode.is_promotable());
+        if spec.omits(Omitted::Count) && !exists {
+            spec.set_count(derived_count(self.database_hosts(spec).count()));
         }
 
         spec.tasks.iter_mut().for_each(|task| task.shorthand.omitted.clear());
@@ -128,10 +132,15 @@ impl State {
     }
 }
 
-/// Replication uses the node's advertised address, and clients use its service addresses.
 fn listen_addresses(node: Option<&Node>) -> String {
-    let advertised = node.and_then(|node| Some(node.socket_addresses().first()?.ip()));
-    let further = node.into_iter().flat_map(Node::service_addresses).filter(|it| Some(*it) != advertised);
-    let addresses = std::iter::once("${MUSTER_ADDRESS}".to_owned()).chain(further.map(|it| it.to_string()));
-    addresses.collect::<Vec<_>>().join(",")
+    let mut addresses = vec!["${MUSTER_ADDRESS}".to_owned()];
+    addresses.extend(node.into_iter().flat_map(further_addresses));
+    addresses.join(",")
+}
+
+/// Replication uses a node's advertised address. These are the other ones, which clients use.
+pub(super) fn further_addresses(node: &Node) -> Vec<String> {
+    let advertised = node.socket_addresses().first().map(std::net::SocketAddr::ip);
+    let further = node.service_addresses().into_iter().filter(|address| Some(*address) != advertised);
+    further.map(|address| address.to_string()).collect()
 }

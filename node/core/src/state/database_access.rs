@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use super::State;
 use super::ingress::Network;
 use crate::id::{SecretName, ServiceName};
+use crate::problem::{Problem, kind};
 use crate::spec::ServiceSpec;
 use crate::spec::shorthand::engine::Engine;
 
@@ -17,6 +18,15 @@ impl State {
         closed.chain(self.outdated_urls(specs)).collect()
     }
 
+    /// The running databases whose declared roles cannot log in, because of `hba`.
+    pub fn hba_problems(&self) -> impl Iterator<Item = Problem> + '_ {
+        let services = self.replica_sets.keys().filter_map(|name| self.services.get(name));
+        services.filter(|service| service.wanted).filter_map(|service| {
+            let message = self.hba_warning(&service.spec)?;
+            Some(Problem::new(kind::DATABASE_DIFFERS, message).of(&service.spec.name))
+        })
+    }
+
     /// A running service whose standbys authenticate with this secret, and read it only when they start. Instances with
     /// different values cannot replicate, so not even a rolling restart can change it.
     #[must_use]
@@ -24,12 +34,17 @@ impl State {
         let uses_secret = |spec: &ServiceSpec| {
             let exec = spec.replicated_task().and_then(|task| task.driver.as_exec());
             let variables = [Engine::Redis, Engine::MariaDb].map(Engine::password_variable);
-            exec.is_some_and(|exec| variables.iter().any(|name| exec.secrets.get(*name) == Some(secret)))
+            let is_password =
+                exec.is_some_and(|exec| variables.iter().any(|name| exec.secrets.get(*name) == Some(secret)));
+            is_password
+                || spec.postgres().is_some_and(|postgres| postgres.tls_authority.as_ref() == Some(secret))
         };
         let running = self.services.values().filter(|service| service.wanted && !service.removing);
-        let mut replicated = running
-            .map(|service| &*service.spec)
-            .filter(|spec| self.replica_sets.get(&spec.name).is_some_and(|set| set.members.len() > 1));
+        let may_have_standby = |spec: &&ServiceSpec| {
+            let grows = matches!(spec.mode, crate::spec::Mode::Promotable(replication) if replication.grows);
+            grows || self.replica_sets.get(&spec.name).is_some_and(|set| set.members.len() > 1)
+        };
+        let mut replicated = running.map(|service| &*service.spec).filter(may_have_standby);
         replicated.find(|spec| uses_secret(spec)).map(|spec| &spec.name)
     }
 
@@ -49,6 +64,13 @@ impl State {
     /// Only lines with a network in CIDR notation are analysed. Any other line might admit a node.
     fn hba_warning(&self, spec: &ServiceSpec) -> Option<String> {
         let postgres = spec.postgres().filter(|postgres| !postgres.databases.is_empty())?;
+        if let Some(database) = postgres.database_without_hba() {
+            return Some(format!(
+                "service {}: no line of hba admits the role {database} to its database; add the line \"auto\"",
+                spec.name
+            ));
+        }
+
         let port = spec.named_ports.iter().find(|port| port.port == postgres.port)?.publish?;
         let network = |line: &String| {
             let field = line.split_whitespace().nth(3).filter(|field| field.contains('/'))?;
@@ -82,7 +104,7 @@ impl State {
                 let mut resolved = task.clone();
                 if resolved.resolve_urls(find).is_err() || resolved != *task {
                     warnings.push(format!(
-                        "service {name} still has a database URL with the previous port or login; apply its file again"
+                        "service {name} still has a database URL with the previous port, login or TLS mode; apply its file again"
                     ));
                     break;
                 }

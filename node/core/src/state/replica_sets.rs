@@ -25,7 +25,7 @@ pub enum PromotionCommand {
     Report { node: NodeId, member: MemberId, generation: Generation, report: Box<Report> },
     /// An agent has learned from its guard that the primary of a timeline has exited, with all tasks of the primary (P3).
     PrimaryExited { node: NodeId, timeline: u64, guard_boot: BootId },
-    /// The leader has noticed that a wait has expired.
+    /// The leader has noticed that a wait has expired, or that the service can grow.
     Advance,
     /// Hands the primary role to the standby on a node, by default to the best one.
     Switchover { to: Option<NodeId> },
@@ -165,6 +165,7 @@ impl State {
         let incarnation = self.cluster.as_ref().map_or(0, |cluster| cluster.incarnation.0);
         Some(Directive {
             peers: self.member_addresses(set),
+            further_addresses: node.map(super::completion::further_addresses).unwrap_or_default(),
             probed: self.probed_members(slot, set),
             stores_probes: self.has_features(features::LEVEL_15_PROBES),
             settings,
@@ -213,9 +214,12 @@ impl State {
         Some((set.request_switchover(context, None).ok()??, node))
     }
 
-    /// The promotable services in which a wait has expired at `now`.
+    /// The promotable services in which a wait has expired at `now`, or that are due to grow.
     pub fn overdue_replica_sets(&self, now: Timestamp) -> impl Iterator<Item = &ServiceName> {
         self.replica_sets.keys().filter(move |name| {
+            if self.due_count(name, now).is_some() {
+                return true;
+            }
             self.replica_set(name, now).is_some_and(|(set, context)| {
                 let mut later = set.clone();
                 self.advance_failback(name, &mut later, &context);

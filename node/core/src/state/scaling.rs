@@ -26,7 +26,7 @@ pub enum ScalingCommand {
 
 impl State {
     /// The spec as it would be stored: an autoscaled service keeps its present count, within the new bounds unless an operator
-    /// has set it.
+    /// has set it. So does a database that has grown.
     #[must_use]
     pub fn with_present_count<'a>(&self, spec: &'a ServiceSpec) -> Cow<'a, ServiceSpec> {
         if let Mode::Promotable(replication) = spec.mode
@@ -34,6 +34,16 @@ impl State {
         {
             // Older agents store only the number.
             let mode = Mode::Promotable(replication.with_bare_number(replication.confirmed_by()));
+            return Cow::Owned(ServiceSpec { mode, ..spec.clone() });
+        }
+        if let Mode::Promotable(replication) = spec.mode
+            && replication.grows
+            && let Some(Mode::Promotable(present)) =
+                self.services.get(&spec.name).map(|service| service.spec.mode)
+            && present.count > replication.count
+        {
+            // Neither a rollback nor a late `apply` may lower `confirmed_by`.
+            let mode = Mode::Promotable(replication.with_count(present.count));
             return Cow::Owned(ServiceSpec { mode, ..spec.clone() });
         }
         let (Some(scale), Mode::Replicated { count: declared }) = (&spec.scale, spec.mode) else {

@@ -71,6 +71,7 @@ fn postgres(version: u32, port: u16) -> ServiceSpec {
         adopt: None,
         settings: Default::default(),
         tls: None,
+        tls_authority: None,
         archive: None,
         keep_old_data: None,
     }));

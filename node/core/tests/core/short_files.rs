@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use muster_core::command::Command;
 use muster_core::spec::file::ServiceFile;
 use muster_core::spec::shorthand::variables::Format;
 use muster_core::spec::{Mode, ServiceSpec};
+use muster_core::state::completion::Generated;
 use muster_core::state::secret::Secret;
 
 use super::world::{World, name, slot};
@@ -38,8 +40,8 @@ fn apply(world: &mut World, text: &str, installed: u32) -> (Vec<ServiceSpec>, Ve
             .secrets
             .insert(secret.clone(), Secret::placeholder(world.state.revision, world.now).into());
     }
-    world.must(muster_core::command::Command::PutServices { services: specs.clone(), if_revision: None });
-    (specs, generated.iter().map(ToString::to_string).collect())
+    world.must(Command::PutServices { services: specs.clone(), if_revision: None });
+    (specs, generated.keys().map(ToString::to_string).collect())
 }
 
 fn count(spec: &ServiceSpec) -> u32 {
@@ -129,6 +131,10 @@ fn a_shortened_file_keeps_the_data_the_ports_and_the_passwords() {
         assert_eq!(identity(long), identity(short));
     }
     assert_eq!(long[0].postgres(), short[0].postgres());
+    assert!(
+        short[1].tasks[0].driver.as_exec().unwrap().env.is_empty(),
+        "it keeps listening on all addresses"
+    );
     assert!(short[1].tasks[0].role.as_ref().unwrap().keep_old_data > Some(100));
     assert_eq!(short[2].tasks[0].formatted("A", "b"), "postgresql://site:b@host.muster.internal:7000/site");
 }
@@ -206,6 +212,65 @@ fn an_apply_warns_if_clients_could_not_log_in() {
 }
 
 #[test]
+fn a_line_of_hba_for_another_role_is_a_problem() {
+    let problems = |line: &str| {
+        let mut world = World::new(1, 1);
+        apply(
+            &mut world,
+            &SHORT.replace(
+                "postgres.databases.site = {}",
+                &format!("postgres = {{ databases.site = {{}}, hba = ['{line}'] }}"),
+            ),
+            15,
+        );
+        world.state.hba_problems().count()
+    };
+    assert_eq!(problems("host site app 0.0.0.0/0 md5"), 1);
+    assert_eq!(problems("host shop all 0.0.0.0/0 md5"), 1);
+    for admitting in
+        ["auto", "host sameuser all 0.0.0.0/0 md5", "host all +site 0.0.0.0/0 md5", "local site site md5"]
+    {
+        assert_eq!(problems(admitting), 0, "{admitting}");
+    }
+}
+
+#[test]
+fn one_key_requires_tls_of_clients_and_generates_the_key_of_a_ca() {
+    let file = SHORT.replace(
+        "postgres.databases.site = {}",
+        "postgres = { tls = true, databases.site.extensions = ['vector'] }",
+    );
+    let mut world = World::new(1, 1);
+    let generated = world.state.complete(&mut read(&file).unwrap(), Some(15)).unwrap();
+    let keys = generated.iter().filter(|(_, content)| **content == Generated::PrivateKey);
+    assert_eq!(keys.map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["db-tls"]);
+
+    let (specs, _) = apply(&mut world, &file, 15);
+    world.schedule();
+    assert!(specs[2].tasks[0].formatted("A", "a").ends_with("/site?sslmode=require"));
+    let settings = world.state.directive(&slot("db", 0)).unwrap().settings;
+    assert!(settings.hba.iter().all(|line| line.starts_with("hostssl ")), "{:?}", settings.hba);
+    assert_eq!(settings.extensions["site"], ["vector".to_owned()].into());
+
+    let exported = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
+    assert_eq!(apply(&mut world, &exported, 15), (specs, Vec::new()));
+}
+
+#[test]
+fn a_heartbeat_is_advised_for_a_site_until_a_scheduled_one_exists() {
+    let site = "[[service]]\nname = 'web'\nport = [{ name = 'http', port = 8080, host = 'a.example' }]";
+    let job = "[[service]]\nname = 'heartbeat'\nmode = 'job'";
+    let mut world = World::new(1, 1);
+    let mut is_advised = |service: &str| {
+        apply(&mut world, &format!("{service}\ntask = [{{ exec.command = ['/a'] }}]"), 15);
+        world.state.monitoring_advice().is_some()
+    };
+    assert!(!is_advised(job));
+    assert!(is_advised(site));
+    assert!(!is_advised(&format!("{job}\nschedule = '* * * * *'")));
+}
+
+#[test]
 fn mistakes_in_short_forms_name_their_key() {
     for (task, expected) in [
         (r#"exec = { command = ["a"], env.A = { generate = true } }"#, "env.A.secret: is missing"),
@@ -214,6 +279,9 @@ fn mistakes_in_short_forms_name_their_key() {
         (r#"exec = { command = ["a"], env.A = { url = "web" } }"#, "its own service"),
         (r#"redis = {}, exec.command = ["a"]"#, "already provides"),
         (r#"redis.options = ["--port", "1"]"#, "use the key port"),
+        (r#"postgres.databases.a.extensions = ["a;b"]"#, "is not the name of an extension"),
+        (r#"postgres.tls = {}"#, "write tls = true"),
+        (r#"redis = {}, valkey = {}"#, "more than one driver"),
         (r#"postgres.databases."My Shop" = {}"#, "no valid secret name"),
     ] {
         let error = read(&format!("service = [{{ name = \"web\", task = [{{ {task} }}] }}]")).unwrap_err();

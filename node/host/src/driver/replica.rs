@@ -8,7 +8,7 @@ use muster_core::spec::{PostgresSpec, RoleSpec};
 use muster_guard::protocol as guard;
 use muster_runners::replica::postgres::socket_dir_of;
 use muster_runners::replica::{
-    CONFIG_VARIABLE, Config, Database, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE,
+    CONFIG_VARIABLE, Config, Database, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, TLS_AUTHORITY_VARIABLE,
 };
 use muster_runners::socket_name::Socket;
 use nix::sys::signal::Signal;
@@ -26,6 +26,7 @@ pub(super) fn postgres(
     let passwords = [
         (PASSWORD_VARIABLE, Some(&spec.password)),
         (SUPERUSER_PASSWORD_VARIABLE, spec.superuser_password.as_ref()),
+        (TLS_AUTHORITY_VARIABLE, spec.tls_authority.as_ref()),
     ];
     let passwords = passwords
         .into_iter()

@@ -7,11 +7,13 @@ mod adopt;
 mod archive;
 mod archiver;
 pub(crate) mod backup;
+mod certificates;
 mod collations;
 mod config;
 mod copy;
 mod databases;
 mod delay;
+mod extensions;
 mod health;
 mod history;
 mod lag;
@@ -58,7 +60,9 @@ use super::backend::{Backend, Error, Observation, Progress, Response};
 use super::external::External;
 use super::probes::{Outcomes, Test};
 use super::process::Server;
-use super::{Config, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, data_dir, log_line};
+use super::{
+    Config, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, TLS_AUTHORITY_VARIABLE, data_dir, log_line,
+};
 use crate::task_clock;
 use config::Role;
 
@@ -70,7 +74,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The facts about an instance that are fixed for one run.
 #[derive(Clone)]
 struct Layout {
-    /// With a lineage, its `archive` has the commands for the repository.
+    /// With a lineage, its `archive` has the commands for the repository. With a CA, its `tls` has the issued files.
     spec: PostgresSpec,
     data: PathBuf,
     external: External,
@@ -158,6 +162,8 @@ pub struct Postgres {
     slots: slots::State,
     passwords: passwords::State,
     upgrade: upgrade::State,
+    extensions: extensions::State,
+    authority: Option<certificates::Authority>,
     /// Keeps WAL on the primary for data that was copied or rewound.
     hold: Option<wal_hold::Hold>,
 }
@@ -166,7 +172,7 @@ impl Postgres {
     /// Reads the passwords from the environment. It changes no files.
     ///
     /// # Errors
-    /// [`Error::Fatal`] if the replication password is not one line of text, or the user has no name.
+    /// [`Error::Fatal`] if the replication password is not one line of text, the CA has no valid key, or the user has no name.
     pub fn new(config: &Config, spec: &PostgresSpec) -> Result<Self, Error> {
         let secret = |name| Password::parse(&std::env::var(name).ok()?).map(str::to_owned);
         let password = secret(PASSWORD_VARIABLE).ok_or_else(|| {
@@ -176,9 +182,21 @@ impl Postgres {
             ))
         })?;
         let superuser_password = secret(SUPERUSER_PASSWORD_VARIABLE);
-        let layout =
+        let mut layout =
             Layout { password, superuser_password, ..Layout::without_passwords(spec, &config.data)? };
-        Ok(Self::with_layout(layout, config.stop_timeout))
+        let Some(name) = &spec.tls_authority else {
+            return Ok(Self::with_layout(layout, config.stop_timeout));
+        };
+
+        let key = std::env::var(TLS_AUTHORITY_VARIABLE).unwrap_or_default();
+        let authority = certificates::Authority::new(&key, &layout.state).ok_or_else(|| {
+            Error::Fatal(format!(
+                "the secret {name} is not a key for TLS; store the output of 'openssl genpkey -algorithm EC -pkeyopt \
+                 ec_paramgen_curve:P-256' in it"
+            ))
+        })?;
+        layout.spec.tls = Some(authority.files());
+        Ok(Self { authority: Some(authority), ..Self::with_layout(layout, config.stop_timeout) })
     }
 
     fn with_layout(layout: Layout, stop_timeout: Duration) -> Self {
@@ -205,6 +223,8 @@ impl Postgres {
             slots: slots::State::default(),
             passwords: passwords::State::default(),
             upgrade: upgrade::State::default(),
+            extensions: extensions::State::default(),
+            authority: None,
             hold: None,
         }
     }
@@ -265,11 +285,13 @@ impl Backend for Postgres {
     }
 
     async fn copy(&mut self, directive: &Directive, target: &Path, progress: &Progress) -> Result<(), Error> {
+        self.provide_certificate(directive)?;
         self.copy_data(directive, target, progress).await
     }
 
     async fn prepare_resync(&mut self, directive: &Directive) -> Result<(), Error> {
         self.take_passwords(directive)?;
+        self.provide_certificate(directive)?;
         adopt::check_autostart(&self.layout.data)?;
         lock_file::release(&self.layout.data).await?;
         let source = tools::inspect_primary(&self.layout, upstream(directive)?, &[]).await?;

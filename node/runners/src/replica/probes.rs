@@ -31,6 +31,8 @@ pub(super) enum Test {
     Connection(MemberId),
     /// The database's own programs.
     Programs,
+    /// The packages of the declared extensions.
+    Extensions,
     /// The program in `archive_command`.
     ArchiveProgram,
     /// The server's archiver.
@@ -121,7 +123,7 @@ impl Outcomes {
         let outcome = |(test, failure): (&Test, &Option<String>)| {
             let (kind, peer) = match *test {
                 Test::Connection(member) => (kind::REPLICATION, Some(member)),
-                Test::Programs => (kind::PROGRAMS, None),
+                Test::Programs | Test::Extensions => (kind::PROGRAMS, None),
                 Test::ArchiveProgram | Test::Archiver => (kind::ARCHIVE, None),
                 Test::RepositoryArchiver
                 | Test::Credentials
@@ -134,8 +136,9 @@ impl Outcomes {
             };
             TestOutcome { kind: kind.to_owned(), peer, failure: failure.clone() }
         };
-        let is_reported =
-            |(test, failure): &(&Test, &Option<String>)| **test != Test::Programs || failure.is_some();
+        let is_reported = |(test, failure): &(&Test, &Option<String>)| {
+            !matches!(test, Test::Programs | Test::Extensions) || failure.is_some()
+        };
         self.tests.borrow().iter().filter(is_reported).map(outcome).collect()
     }
 

@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use tokio::process::{Child, Command};
 
 use super::backend::Error;
-use super::{CONFIG_VARIABLE, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE};
+use super::{CONFIG_VARIABLE, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, TLS_AUTHORITY_VARIABLE};
 use crate::backup::ORDER_VARIABLE;
 use crate::task_clock;
 
@@ -23,7 +23,13 @@ const QUOTED_LINES: usize = 3;
 #[expect(clippy::disallowed_methods, reason = "the runner is a task: the guard kills its children with it")]
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
-    for name in [CONFIG_VARIABLE, PASSWORD_VARIABLE, SUPERUSER_PASSWORD_VARIABLE, ORDER_VARIABLE] {
+    for name in [
+        CONFIG_VARIABLE,
+        PASSWORD_VARIABLE,
+        SUPERUSER_PASSWORD_VARIABLE,
+        TLS_AUTHORITY_VARIABLE,
+        ORDER_VARIABLE,
+    ] {
         command.env_remove(name);
     }
     command.stdin(Stdio::null());

@@ -6,6 +6,7 @@ mod output;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use muster_core::problem::kind;
 use muster_core::promotion::instance::Sample;
 use muster_core::promotion::{Activity, Directive, Order, Position, Quorum};
 use muster_core::spec::RoleSpec;
@@ -14,7 +15,7 @@ use tokio::sync::watch;
 
 use super::backend::{Backend, Error, Observation, Progress, Response};
 use super::data_dir::write_durably;
-use super::probes::Outcomes;
+use super::probes::{Finding, Outcomes};
 use super::process::Server;
 use super::{Config, log_line};
 use crate::task_clock::{self, Instant};
@@ -29,6 +30,8 @@ const FILL_TIME: Duration = Duration::from_secs(24 * 3600);
 const FAULT_GRACE: Duration = Duration::from_secs(10);
 /// The pause after a failed `follow` within that time.
 const FAULT_PAUSE: Duration = Duration::from_millis(100);
+/// The interval at which `position` also looks for unsaved changes.
+const INSPECTION_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The inputs of `promote` and `follow`. The command is run again when they change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +69,9 @@ pub struct RoleCommands {
     highest: Option<Position>,
     /// The timeline and the time at which the standby's present fault began.
     fault: Option<(u64, Instant)>,
+    /// When the server was last inspected.
+    inspected: Option<Instant>,
+    outcomes: Outcomes,
 }
 
 impl RoleCommands {
@@ -93,6 +99,8 @@ impl RoleCommands {
             copy_request: None,
             highest: None,
             fault: None,
+            inspected: None,
+            outcomes: Outcomes::default(),
         })
     }
 
@@ -103,11 +111,28 @@ impl RoleCommands {
     /// Runs a command, unless the server exits first.
     async fn run(&mut self, verb: Verb, directive: &Directive) -> Result<Outcome, Error> {
         let limit = if verb == Verb::Follow && self.is_unfilled { FILL_TIME } else { COMMAND_TIME };
-        tokio::select! {
+        let outcome = tokio::select! {
             biased;
             error = self.server.exited() => Err(error),
             outcome = self.commands.run(verb, directive, self.is_unfilled, limit) => outcome,
+        };
+        if let (Verb::Inspect, Ok(Outcome::Done(text))) = (verb, &outcome) {
+            self.record_inspection(text);
         }
+        outcome
+    }
+
+    /// The command for a routine observation. An election and a barrier never wait for an inspection.
+    fn observation_verb(&self) -> Verb {
+        let is_due = self.inspected.is_none_or(|at| task_clock::now() >= at + INSPECTION_INTERVAL);
+        if is_due { Verb::Inspect } else { Verb::Position }
+    }
+
+    fn record_inspection(&mut self, text: &str) {
+        let unsaved = output::parse(text).ok().and_then(|reading| reading.unsaved);
+        let findings = unsaved.map(|message| Finding::new(kind::SETTINGS_UNSAVED, message));
+        self.outcomes.set_findings(findings.into_iter().collect());
+        self.inspected = Some(task_clock::now());
     }
 
     /// Runs a command that must not ask for a copy, and returns its output.
@@ -173,7 +198,7 @@ impl RoleCommands {
             }
         }
         if self.copy_request.is_none() {
-            match self.run(Verb::Position, directive).await? {
+            match self.run(self.observation_verb(), directive).await? {
                 Outcome::Done(text) => {
                     let reading = read(Verb::Position, &text)?;
                     let position = Some(reading.position).filter(|_| reading.is_streaming);
@@ -215,6 +240,7 @@ impl Backend for RoleCommands {
     }
 
     fn start_probes(&mut self, directives: &watch::Receiver<Option<Directive>>, outcomes: &Outcomes) {
+        self.outcomes = outcomes.clone();
         if self.commands.has_probe() {
             let commands = self.commands.clone();
             let connect = move |address: String| commands.clone().probe(address);
@@ -267,6 +293,7 @@ impl Backend for RoleCommands {
         // A copy whose installation failed has left the previous data in place.
         self.is_unfilled &= is_empty;
         (self.applied, self.highest) = (None, None);
+        self.inspected = None;
         let mut command = self.commands.command(&self.server_command, directive, is_empty)?;
         self.server.spawn(&mut command).map(drop)
     }
@@ -333,7 +360,7 @@ impl Backend for RoleCommands {
         }
         let is_primary = activity == Activity::Primary && matches!(directive.order, Order::Lead { .. });
         let (reading, doubt) = if is_primary {
-            match self.output(Verb::Position, directive).await {
+            match self.output(self.observation_verb(), directive).await {
                 // A primary has been ready before, so this counts towards the limit for an unresponsive server.
                 Err(Error::Pending(reason)) => return Err(Error::Failed(reason)),
                 result => (read(Verb::Position, &result?)?, None),

@@ -1,5 +1,7 @@
 //! The `postgres` driver and `role` commands.
 
+use std::collections::BTreeSet;
+
 use muster_core::id::{NodeName, SecretName};
 use muster_core::promotion::Settings;
 use muster_core::spec::driver::postgres::{CopySettings, Databases, Directories, PgBackRest, Programs, Tls};
@@ -48,6 +50,9 @@ pub(super) fn postgres_to_proto(spec: &PostgresSpec) -> v1::PostgresSpec {
     let programs = &spec.programs;
     let names =
         |all: &Databases| all.iter().map(|(name, secret)| (name.clone(), secret.to_string())).collect();
+    let extensions = |(database, names): (&String, &BTreeSet<String>)| {
+        (database.clone(), v1::PostgresExtensions { names: names.iter().cloned().collect() })
+    };
     v1::PostgresSpec {
         version: programs.version,
         bin: if programs.version.is_some() { String::new() } else { programs.directory().to_owned() },
@@ -62,6 +67,8 @@ pub(super) fn postgres_to_proto(spec: &PostgresSpec) -> v1::PostgresSpec {
         databases: names(&spec.databases),
         alternate_passwords: names(&spec.alternate_passwords),
         tls: spec.tls.clone().map(|Tls { certificate, key, ca }| v1::PostgresTls { certificate, key, ca }),
+        tls_authority_secret: spec.tls_authority.as_ref().map(SecretName::to_string),
+        extensions: spec.settings.extensions.iter().map(extensions).collect(),
         archive: spec.archive.clone().map(|(archive_command, restore_command)| v1::PostgresArchive {
             archive_command,
             restore_command,
@@ -85,7 +92,13 @@ pub(super) fn postgres_from_proto(spec: v1::PostgresSpec) -> Result<Box<Postgres
         spec.pgbackrest.map(|v1::PostgresBackups { stanza, config }| PgBackRest { stanza, config });
     let copy = CopySettings { rate: spec.copy_rate, pgbackrest };
     let entry = |(name, password): (String, String)| secret(password).map(|it| (name, it));
+    let extensions = spec
+        .extensions
+        .into_iter()
+        .map(|(database, it)| (database, it.names.into_iter().collect()))
+        .collect();
     Ok(Box::new(PostgresSpec {
+        tls_authority: spec.tls_authority_secret.map(secret).transpose()?,
         databases: spec.databases.into_iter().map(entry).collect::<Result<_, _>>()?,
         alternate_passwords: spec.alternate_passwords.into_iter().map(entry).collect::<Result<_, _>>()?,
         programs: Programs::new(spec.version, spec.bin),
@@ -96,7 +109,7 @@ pub(super) fn postgres_from_proto(spec: v1::PostgresSpec) -> Result<Box<Postgres
         password: secret(spec.password_secret)?,
         superuser_password: spec.superuser_password_secret.map(secret).transpose()?,
         adopt: adopt_from_proto(spec.adopt)?,
-        settings: Settings { parameters: spec.parameters, hba: spec.hba, copy },
+        settings: Settings { parameters: spec.parameters, hba: spec.hba, copy, extensions },
         tls: spec.tls.map(|v1::PostgresTls { certificate, key, ca }| Tls { certificate, key, ca }),
         archive: spec.archive.map(|archive| (archive.archive_command, archive.restore_command)),
         keep_old_data: spec.keep_old_data,

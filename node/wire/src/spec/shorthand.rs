@@ -2,14 +2,14 @@
 
 use muster_core::spec::shorthand::Shorthand;
 use muster_core::spec::shorthand::defaults::Omitted;
-use muster_core::spec::shorthand::engine::{Engine, EngineSettings};
+use muster_core::spec::shorthand::engine::{Engine, EngineSettings, Listen};
 use muster_core::spec::shorthand::variables::{Format, UrlTarget};
 use muster_proto::v1;
 
 use crate::error::{DecodeError, known, node_name, secret_name, service_name};
 use crate::promotion::same_variants;
 
-same_variants!(kind_to_proto, kind_from_proto, Engine, DatabaseEngine, Redis MariaDb);
+same_variants!(kind_to_proto, kind_from_proto, Engine, DatabaseEngine, Redis Valkey MariaDb);
 same_variants!(omitted_to_proto, omitted_from_proto, Omitted, OmittedSetting, Count Port NamedPorts Version Data KeepOldData Hba ListenAddresses);
 
 pub(super) fn engine_to_proto(settings: EngineSettings) -> v1::EngineSpec {
@@ -19,6 +19,7 @@ pub(super) fn engine_to_proto(settings: EngineSettings) -> v1::EngineSpec {
         port: settings.port.into(),
         data: settings.data,
         user: settings.user,
+        listens_on_cluster: settings.listen == Listen::Cluster,
         options: settings.options,
         adopt: settings.adopt.map(|node| node.to_string()),
         keep_old_data: settings.keep_old_data,
@@ -32,6 +33,7 @@ pub(super) fn engine_from_proto(spec: v1::EngineSpec) -> Result<EngineSettings, 
         port: super::port(spec.port)?,
         data: spec.data,
         user: spec.user,
+        listen: if spec.listens_on_cluster { Listen::Cluster } else { Listen::All },
         options: spec.options,
         adopt: spec.adopt.map(|node| node_name(&node, "engine.adopt")).transpose()?,
         keep_old_data: spec.keep_old_data,

@@ -28,6 +28,7 @@ pub fn replication() -> impl Strategy<Value = Replication> {
         |(count, confirmed_by, (max_lag, is_stated), when_alone)| {
             let stated = Replication {
                 count,
+                grows: max_lag % 2 == 1,
                 confirmations: Confirmations::Stated(confirmed_by),
                 when_alone,
                 max_lag,
@@ -74,8 +75,11 @@ pub fn postgres() -> BoxedStrategy<PostgresSpec> {
     let pgbackrest = (text(), option::of(text())).prop_map(|(stanza, config)| PgBackRest { stanza, config });
     let copy = (any::<Option<u64>>(), option::of(pgbackrest))
         .prop_map(|(rate, pgbackrest)| CopySettings { rate, pgbackrest });
-    let settings =
-        (text_map(), texts(), copy).prop_map(|(parameters, hba, copy)| Settings { parameters, hba, copy });
+    let settings = (text_map(), texts(), copy).prop_map(|(parameters, hba, copy)| {
+        let extensions =
+            parameters.iter().map(|(database, name)| (database.clone(), [name.clone()].into())).collect();
+        Settings { parameters, hba, copy, extensions }
+    });
     let directories =
         (option::of(text()), texts()).prop_map(|(wal, tablespaces)| Directories { wal, tablespaces });
     let tls =
@@ -103,6 +107,7 @@ pub fn postgres() -> BoxedStrategy<PostgresSpec> {
                 PostgresSpec {
                     databases: user.iter().cloned().zip(superuser_password.clone()).collect(),
                     alternate_passwords: user.iter().cloned().zip([password.clone()]).collect(),
+                    tls_authority: superuser_password.clone(),
                     programs,
                     data,
                     directories,

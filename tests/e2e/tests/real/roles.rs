@@ -1,4 +1,4 @@
-//! The shipped role commands and their example files, with real servers under write load.
+//! The shipped role commands, with real servers under write load.
 //!
 //! `MUSTER_TEST_REDIS_SERVER` selects another server program for the Redis cases, such as `valkey-server`.
 

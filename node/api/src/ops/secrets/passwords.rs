@@ -49,6 +49,18 @@ pub(super) fn locked_out(state: &State, name: &SecretName) -> Vec<String> {
 
 /// Rejects a value with which a database could not start.
 pub(super) fn check_value(state: &State, name: &SecretName, value: &[u8]) -> Result<(), ApiError> {
+    let is_authority =
+        |spec: &ServiceSpec| spec.postgres().is_some_and(|it| it.tls_authority.as_ref() == Some(name));
+    if let Some(service) = state.services.values().find(|service| is_authority(&service.spec))
+        && muster_tls::KeyPair::from_pem(&String::from_utf8_lossy(value)).is_err()
+    {
+        return Err(ApiError::Invalid(format!(
+            "secret {name} is the key of the CA of service {}; store the output of 'openssl genpkey -algorithm EC -pkeyopt \
+             ec_paramgen_curve:P-256' in it",
+            service.spec.name
+        )));
+    }
+
     if std::str::from_utf8(value).ok().and_then(Password::parse).is_some() {
         return Ok(());
     }
@@ -64,7 +76,7 @@ pub(super) fn check_value(state: &State, name: &SecretName, value: &[u8]) -> Res
 pub(super) fn check_change(state: &State, name: &SecretName) -> Result<(), ApiError> {
     state.replicates_with(name).map_or(Ok(()), |service| {
         Err(ApiError::Invalid(format!(
-            "secret {name} is the replication password of service {service}, whose instances must all have the same one; run \
+            "secret {name} secures the replication of service {service}, whose instances must all have the same value; run \
              'musterctl service stop {service}', set the secret, and start the service again"
         )))
     })

@@ -20,6 +20,15 @@ pub(in crate::ops) fn cluster_problem(kind: &str, message: String) -> v1::Proble
     v1::Problem { kind: kind.to_owned(), message, ..v1::Problem::default() }
 }
 
+/// Converts a problem that concerns no particular node.
+fn from_state(problem: Problem) -> v1::Problem {
+    v1::Problem {
+        advisory: problem.is_advisory(),
+        service: problem.service.map(|name| name.to_string()).unwrap_or_default(),
+        ..cluster_problem(&problem.kind, problem.message)
+    }
+}
+
 impl View<'_> {
     /// Returns the problems, and the warnings that repeat them for clients that know only warnings.
     pub(super) fn problems(&self) -> (Vec<v1::Problem>, Vec<String>) {
@@ -61,6 +70,7 @@ impl View<'_> {
             .chain(self.voting_problems())
             .chain(derived)
             .chain(self.replication_problems())
+            .chain(self.state.hba_problems().map(from_state))
             .chain(backup_failures)
             .chain(self.route_problems())
             .chain(self.volume_problems())
@@ -68,16 +78,13 @@ impl View<'_> {
             .chain(self.blocked_stops())
             .chain(self.local_data_problems())
             .chain(backup_advice)
+            .chain(self.state.monitoring_advice().map(from_state))
             .take(MAX_LISTED)
             .collect()
     }
 
     fn backup_problems(&self) -> impl Iterator<Item = v1::Problem> {
-        self.state.backup_problems(self.live_status.now).into_iter().map(|problem| v1::Problem {
-            advisory: problem.is_advisory(),
-            service: problem.service.map(|name| name.to_string()).unwrap_or_default(),
-            ..cluster_problem(&problem.kind, problem.message)
-        })
+        self.state.backup_problems(self.live_status.now).into_iter().map(from_state)
     }
 
     fn blocked_stops(&self) -> impl Iterator<Item = v1::Problem> + '_ {

@@ -9,8 +9,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-pub use databases::{DatabaseEntry, Databases, MAX_DATABASES, alternate_role};
-pub use file::{Parameter, PgBackRestEntry, PostgresEntry, TlsEntry};
+pub use databases::{DatabaseEntry, Databases, MAX_DATABASES, alternate_role, extensions_marker};
+pub use file::{Parameter, PgBackRestEntry, PostgresEntry, TlsEntry, TlsKey};
 pub use storage::{CopySettings, Directories, PgBackRest};
 
 use super::DriverTable;
@@ -98,6 +98,9 @@ pub struct PostgresSpec {
     pub settings: Settings,
     /// Files for TLS.
     pub tls: Option<Tls>,
+    /// Instead of those files: the secret with the key of a CA, with which each instance signs its own certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls_authority: Option<SecretName>,
     /// `archive_command` and `restore_command`.
     pub archive: Option<(String, String)>,
     /// The number of old data directories to keep; `None`: all.
@@ -149,6 +152,12 @@ impl PostgresSpec {
         self.databases.values().chain(self.alternate_passwords.values())
     }
 
+    /// Whether the server offers TLS, and replication requires it.
+    #[must_use]
+    pub fn has_tls(&self) -> bool {
+        self.tls.is_some() || self.tls_authority.is_some()
+    }
+
     /// The lines of `pg_hba.conf` that admit each declared role to its own database from these addresses.
     #[must_use]
     pub fn derived_hba(&self, addresses: &BTreeSet<IpAddr>) -> Vec<String> {
@@ -160,9 +169,10 @@ impl PostgresSpec {
         }
 
         // With `samerole`, a role reaches only the database whose owner it is, or acts as.
+        let kind = if self.has_tls() { "hostssl" } else { "host" };
         let line = |address: &IpAddr| {
             let bits = if address.is_ipv4() { 32 } else { 128 };
-            format!("host samerole {} {address}/{bits} scram-sha-256", quoted.join(","))
+            format!("{kind} samerole {} {address}/{bits} scram-sha-256", quoted.join(","))
         };
         addresses.iter().map(line).collect()
     }
@@ -222,7 +232,8 @@ impl DriverTable for PostgresSpec {
 
     fn features(&self) -> u32 {
         let addresses = self.settings.parameters.get(LISTEN_ADDRESSES);
-        if self.settings.hba.iter().chain(addresses).any(|value| value == DERIVED) {
+        let has_derived = self.settings.hba.iter().chain(addresses).any(|value| value == DERIVED);
+        if has_derived || self.tls_authority.is_some() || !self.settings.extensions.is_empty() {
             return features::LEVEL_19_SHORT_FILES;
         }
         if !self.alternate_passwords.is_empty() {
@@ -251,6 +262,9 @@ impl DriverTable for PostgresSpec {
                 format!("{version} is not supported"),
                 "use a major version from 13 on",
             ));
+        }
+        if self.tls.is_some() && self.tls_authority.is_some() {
+            return Err(wrong(format!("{at}.tls"), "has both files and authority", "keep one of them"));
         }
         if self.port == 0 {
             return Err(wrong(format!("{at}.port"), "is 0", "use 1 to 65535"));
@@ -319,6 +333,7 @@ impl DriverTable for PostgresSpec {
     fn secrets(&self) -> Vec<&SecretName> {
         std::iter::once(&self.password)
             .chain(&self.superuser_password)
+            .chain(&self.tls_authority)
             .chain(self.database_passwords())
             .collect()
     }

@@ -38,11 +38,13 @@ impl From<&ServiceSpec> for ServiceEntry {
         let replication =
             if let Mode::Promotable(replication) = spec.mode { Some(replication) } else { None };
         let enforcement = unless(spec.enforcement, &base.enforcement).filter(|_| spec.mode.needs_lease());
+        // Only the short form, which has neither key, gets a derived count.
+        let grows = replication.is_some_and(|replication| replication.grows);
         let mut entry = Self {
             name: Some(spec.name.clone()),
             labels: spec.labels.clone(),
-            mode: Some(Choice(mode)),
-            count,
+            mode: (!grows).then_some(Choice(mode)),
+            count: if grows { None } else { count },
             pinned: spec.pinned,
             min_ready: spec.min_ready,
             confirmed_by: replication.and_then(|replication| replication.confirmations.number()),

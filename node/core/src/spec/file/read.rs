@@ -95,6 +95,10 @@ impl TryFrom<ServiceEntry> for ServiceSpec {
             database.shorthand.generated.extend(filled.generated);
             database.shorthand.omitted = filled.omitted;
         }
+        let grows = spec.omits(defaults::Omitted::Count);
+        if let Mode::Promotable(replication) = &mut spec.mode {
+            replication.grows = grows;
+        }
         for target in spec.tasks.iter().flat_map(|task| task.shorthand.urls.values()) {
             if target.service != spec.name && !spec.placement.after.contains(&target.service) {
                 spec.placement.after.push(target.service.clone());

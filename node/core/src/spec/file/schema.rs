@@ -15,6 +15,7 @@ use crate::spec::Reload;
 use crate::spec::backup::{BackupEntry, BackupSettingsEntry};
 use crate::spec::driver::container::Ulimit;
 use crate::spec::driver::container::file::{AttachmentEntry, NetworksEntry};
+use crate::spec::driver::postgres::{TlsEntry, TlsKey};
 use crate::spec::duration::{Time, TimeRange};
 use crate::spec::selector::Requirement;
 use crate::spec::shorthand::variables::VariableEntry;
@@ -144,6 +145,7 @@ key_values! {
     CommandEntry => Vec::<String>::schema(generator);
     Paths, HostsEntry, Reload => either(&json_schema!({ "type": "string" }), &Vec::<String>::schema(generator));
     BackupEntry => either(&bool::schema(generator), &BackupSettingsEntry::schema(generator));
+    TlsKey => either(&bool::schema(generator), &TlsEntry::schema(generator));
     EnvEntry => either(&String::schema(generator), &VariableEntry::schema(generator));
     CertificateEntry =>
         either(&json_schema!({ "type": "string", "enum": ["acme", "none"] }), &SecretEntry::schema(generator));

@@ -161,6 +161,42 @@ impl<'de, T: Named> Deserialize<'de> for Choice<T> {
     }
 }
 
+/// The value of a key that is either a Boolean or a table with settings.
+pub(in crate::spec) enum SwitchOrTable<T> {
+    Switch(bool),
+    Table(T),
+}
+
+/// Reads such a value. `expected` describes it in errors.
+pub(in crate::spec) fn switch_or_table<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+    expected: &'static str,
+) -> Result<SwitchOrTable<T>, D::Error> {
+    struct Value<T>(&'static str, PhantomData<T>);
+    impl<'de, T: Deserialize<'de>> de::Visitor<'de> for Value<T> {
+        type Value = SwitchOrTable<T>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str(self.0)
+        }
+
+        fn visit_bool<E: de::Error>(self, is_enabled: bool) -> Result<Self::Value, E> {
+            Ok(SwitchOrTable::Switch(is_enabled))
+        }
+
+        /// The parser passes a scalar as text if no type was requested.
+        fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
+            let value = text.to_ascii_lowercase().parse();
+            value.map(SwitchOrTable::Switch).map_err(|_| E::invalid_value(de::Unexpected::Str(text), &self))
+        }
+
+        fn visit_map<A: de::MapAccess<'de>>(self, map: A) -> Result<Self::Value, A::Error> {
+            T::deserialize(de::value::MapAccessDeserializer::new(map)).map(SwitchOrTable::Table)
+        }
+    }
+    deserializer.deserialize_any(Value(expected, PhantomData))
+}
+
 /// The keys of the file format that this version does not support.
 const LATER: &[(&str, &[&str], &str)] = &[("health", &["grpc"], "check")];
 

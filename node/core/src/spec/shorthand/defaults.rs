@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use super::engine::{DEFAULT_KEEP_OLD_DATA, Engine, EngineSettings};
+use super::engine::{DEFAULT_KEEP_OLD_DATA, Engine, EngineSettings, Listen};
 use crate::id::{SecretName, ServiceName, TaskName};
 use crate::spec::driver::postgres::{
-    DEFAULT_PORT, DERIVED, LISTEN_ADDRESSES, OLDEST_VERSION, Parameter, PostgresEntry, Programs,
+    DEFAULT_PORT, DERIVED, LISTEN_ADDRESSES, OLDEST_VERSION, Parameter, PostgresEntry, Programs, TlsKey,
 };
 use crate::spec::file::{Choice, EngineEntry, ModeName, PortEntry, SecretEntry, ServiceEntry, TaskEntry};
 use crate::spec::port::HostPort;
@@ -15,7 +15,7 @@ use crate::spec::{Driver, Mode, PortSpec, PostgresSpec, ServedBy, ServiceSpec, T
 
 /// A database is published at the sum of this and its own port.
 pub const PUBLISH_OFFSET: u16 = 10_000;
-/// Stands for "all", which `keep_old_data` of a `redis` or `mariadb` task cannot express.
+/// Stands for "all", which `keep_old_data` of an [`Engine`] cannot express.
 const MANY_OLD_DIRECTORIES: u32 = 1000;
 
 /// A setting that a file omits.
@@ -35,7 +35,7 @@ pub enum Omitted {
     KeepOldData,
     /// The lines of `pg_hba.conf`.
     Hba,
-    /// The addresses on which PostgreSQL listens.
+    /// The addresses on which the server listens.
     ListenAddresses,
 }
 
@@ -47,7 +47,7 @@ pub(in crate::spec) struct Filled {
 }
 
 fn is_database(task: &TaskEntry) -> bool {
-    task.postgres.is_some() || task.redis.is_some() || task.mariadb.is_some()
+    task.postgres.is_some() || task.redis.is_some() || task.valkey.is_some() || task.mariadb.is_some()
 }
 
 /// Writes the defaults into a service's entry. They affect only files that would otherwise be refused.
@@ -80,10 +80,16 @@ pub(in crate::spec) fn fill(entry: &mut ServiceEntry) -> Result<Filled, SpecErro
         ("sql", &mut postgres.port, DEFAULT_PORT)
     } else if let Some(redis) = &mut task.redis {
         filled.engine(redis, Engine::Redis, service, &at)?;
+        filled.engine_access(redis, has_virtual_ip);
         ("redis", &mut redis.port, Engine::Redis.default_port())
+    } else if let Some(valkey) = &mut task.valkey {
+        filled.engine(valkey, Engine::Valkey, service, &at)?;
+        filled.engine_access(valkey, has_virtual_ip);
+        ("redis", &mut valkey.port, Engine::Valkey.default_port())
     } else {
         let mariadb = task.mariadb.get_or_insert_default();
         filled.engine(mariadb, Engine::MariaDb, service, &at)?;
+        filled.engine_access(mariadb, has_virtual_ip);
         ("sql", &mut mariadb.port, Engine::MariaDb.default_port())
     };
     filled.omitted.extend(stated_port.is_none().then_some(Omitted::Port));
@@ -123,6 +129,11 @@ impl Filled {
 
         let at = format!("{at}.postgres");
         self.password(&mut entry.password, &format!("{service}-replication"), &at)?;
+        if entry.tls == Some(TlsKey::Enabled(true)) {
+            let mut authority = None;
+            self.secret(&mut authority, &format!("{service}-tls"), &at)?;
+            entry.tls = authority.map(TlsKey::issued_by);
+        }
         for (name, database) in &mut entry.databases {
             let at = format!("{at}.databases.{}", name.escape_debug());
             self.password(&mut database.password, &format!("{service}-{name}-password"), &at)?;
@@ -160,6 +171,18 @@ impl Filled {
         self.data(&mut entry.data, engine.name(), service);
         self.omitted.extend(entry.keep_old_data.is_none().then_some(Omitted::KeepOldData));
         self.password(&mut entry.password, &format!("{service}-password"), &format!("{at}.{}", engine.name()))
+    }
+
+    fn engine_access(&mut self, entry: &mut EngineEntry, has_virtual_ip: bool) {
+        if entry.listen.is_some() {
+            return;
+        }
+        if has_virtual_ip {
+            entry.listen = Some(Choice(Listen::All));
+        } else {
+            entry.listen = Some(Choice(Listen::Cluster));
+            self.omitted.insert(Omitted::ListenAddresses);
+        }
     }
 
     fn data(&mut self, data: &mut Option<String>, directory: &str, service: &ServiceName) {
@@ -236,6 +259,9 @@ impl TaskSpec {
             }
             own.inherit(previous, &omitted);
             keep_password(&mut own.password, Some(&previous.password));
+            if let Some(authority) = &mut own.tls_authority {
+                keep_password(authority, previous.tls_authority.as_ref());
+            }
             for (name, password) in &mut own.databases {
                 keep_password(password, previous.databases.get(name));
             }
@@ -249,6 +275,9 @@ impl TaskSpec {
                 }
                 if omitted.contains(&Omitted::KeepOldData) {
                     own.keep_old_data = role.keep_old_data.or(Some(MANY_OLD_DIRECTORIES));
+                }
+                if omitted.contains(&Omitted::ListenAddresses) {
+                    own.listen = Listen::of(exec);
                 }
                 keep_password(&mut own.password, exec.secrets.get(own.engine.password_variable()));
             });

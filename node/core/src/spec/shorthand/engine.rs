@@ -1,11 +1,13 @@
-//! The `redis` and `mariadb` tasks. Each stands for an `exec` task with the role commands that Muster ships.
+//! The `redis`, `valkey` and `mariadb` tasks. Each stands for an `exec` task with the role commands that Muster ships.
 //!
 //! Only the settings are stored. Each agent derives the commands from them, so a later version can change those.
+
+use std::collections::BTreeMap;
 
 use crate::id::{NodeName, SecretName};
 use crate::spec::clients::port_option;
 use crate::spec::file::table::table;
-use crate::spec::file::{SecretEntry, TaskEntry};
+use crate::spec::file::{Choice, Named, SecretEntry, TaskEntry};
 use crate::spec::validate::{SpecError, wrong};
 use crate::spec::{Driver, ExecSpec, RoleSpec, TaskSpec};
 
@@ -16,19 +18,51 @@ pub(super) const DEFAULT_KEEP_OLD_DATA: u32 = 2;
 /// The prefixes of MariaDB's options that the private server of a restore needs too.
 const LOAD_OPTIONS: [&str; 3] = ["--defaults-", "--no-defaults", "--plugin"];
 
+/// Makes a script's server listen only on loopback and on the addresses that the cluster uses.
+const LISTEN_VARIABLE: &str = "LISTEN_ON_CLUSTER";
+
+/// The values of `listen`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Listen {
+    /// Loopback, the node's advertised address and its service addresses.
+    Cluster,
+    All,
+}
+
+impl Named for Listen {
+    const KEY: &'static str = "listen";
+    const NAMES: &'static [&'static str] = &["cluster", "all"];
+    const VALUES: &'static [Self] = &[Self::Cluster, Self::All];
+}
+
+impl Listen {
+    pub(super) fn of(exec: &ExecSpec) -> Self {
+        if exec.env.contains_key(LISTEN_VARIABLE) { Self::Cluster } else { Self::All }
+    }
+}
+
 /// A database with role commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
-    /// Redis or Valkey.
+    /// The script runs Valkey on a host without Redis.
     Redis,
+    Valkey,
     MariaDb,
 }
 
 impl Engine {
-    /// The name of its table in a file, of its script, and of its directory below `/var/lib`.
+    /// The name of its table in a file, and of its directory below `/var/lib`.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Redis => "redis",
+            Self::Valkey => "valkey",
+            Self::MariaDb => "mariadb",
+        }
+    }
+
+    fn script(self) -> &'static str {
+        match self {
+            Self::Redis | Self::Valkey => "redis",
             Self::MariaDb => "mariadb",
         }
     }
@@ -36,20 +70,21 @@ impl Engine {
     fn default_user(self) -> &'static str {
         match self {
             Self::Redis => "redis",
+            Self::Valkey => "valkey",
             Self::MariaDb => "mysql",
         }
     }
 
     pub(super) fn default_port(self) -> u16 {
         match self {
-            Self::Redis => 6379,
+            Self::Redis | Self::Valkey => 6379,
             Self::MariaDb => 3306,
         }
     }
 
     pub(crate) fn password_variable(self) -> &'static str {
         match self {
-            Self::Redis => super::variables::REDIS_PASSWORD,
+            Self::Redis | Self::Valkey => super::variables::REDIS_PASSWORD,
             Self::MariaDb => "MARIADB_REPLICATION_PASSWORD",
         }
     }
@@ -62,10 +97,12 @@ table!(
         password: Option<SecretEntry>,
         /// The TCP port of the server. Default: 6379 or 3306.
         port: Option<u16>,
-        /// The data directory. `user` must own its parent. Default: `/var/lib/redis/SERVICE` or `/var/lib/mariadb/SERVICE`.
+        /// The data directory. `user` must own its parent. Default: `SERVICE` in `/var/lib/redis`, `valkey` or `mariadb`.
         data: Option<String>,
-        /// The operating system user. Default: `redis` or `mysql`.
+        /// The operating system user. Default: `redis`, `valkey` or `mysql`.
         user: Option<String>,
+        /// The addresses of the server, unless `options` names some. Default: `cluster`, or `all` with a virtual IP.
+        listen: Option<Choice<Listen>>,
         /// Further arguments of the server, such as `["--maxmemory", "1gb"]`.
         options: Vec<String>,
         /// The node whose existing data is the first copy. Default: start with an empty database.
@@ -75,7 +112,7 @@ table!(
     }
 );
 
-/// The settings of a `redis` or `mariadb` task.
+/// The settings of a task with an [`Engine`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineSettings {
     pub engine: Engine,
@@ -84,6 +121,7 @@ pub struct EngineSettings {
     pub data: String,
     /// `None`: the user of the distribution's package.
     pub user: Option<String>,
+    pub listen: Listen,
     pub options: Vec<String>,
     pub adopt: Option<NodeName>,
     /// `None`: the default.
@@ -94,7 +132,7 @@ impl EngineSettings {
     /// The task's driver and role commands.
     #[must_use]
     pub fn expand(&self) -> (Driver, Box<RoleSpec>) {
-        let script = format!("{SCRIPTS}/{}", self.engine.name());
+        let script = format!("{SCRIPTS}/{}", self.engine.script());
         let verb = |verb: &str| vec![script.clone(), verb.to_owned()];
 
         // A configuration file must be the first argument.
@@ -102,7 +140,7 @@ impl EngineSettings {
         command.extend(self.options.iter().cloned());
         let mut load = verb("load");
         match self.engine {
-            Engine::Redis => command.extend(["--port".to_owned(), self.port.to_string()]),
+            Engine::Redis | Engine::Valkey => command.extend(["--port".to_owned(), self.port.to_string()]),
             Engine::MariaDb => {
                 // The distributions' option files bind the server to the loopback address.
                 let stated =
@@ -116,8 +154,17 @@ impl EngineSettings {
             }
         }
 
+        let mut env = BTreeMap::new();
+        if self.listen == Listen::Cluster {
+            env.insert(LISTEN_VARIABLE.to_owned(), "1".to_owned());
+        }
+        if self.engine == Engine::Valkey {
+            env.insert("REDIS_SERVER".to_owned(), "valkey-server".to_owned());
+        }
+
         let exec = ExecSpec {
             command,
+            env,
             user: Some(self.user.as_deref().unwrap_or(self.engine.default_user()).to_owned()),
             secrets: [(self.engine.password_variable().to_owned(), self.password.clone())].into(),
             ..ExecSpec::default()
@@ -152,19 +199,21 @@ impl EngineSettings {
             port: port_option(&exec.command)?.1,
             data: role.data.clone(),
             user: exec.user.clone().filter(|user| user != engine.default_user()),
+            listen: Listen::of(exec),
             options: options.to_vec(),
             adopt: role.adopt.clone(),
             keep_old_data: role.keep_old_data.filter(|count| *count != DEFAULT_KEEP_OLD_DATA),
         })
     }
 
-    /// Takes the `redis` or `mariadb` table out of a task's entry. Its password and directory have been filled in.
+    /// Takes the table of an [`Engine`] out of a task's entry. Its password and directory have been filled in.
     pub(in crate::spec) fn read(task: &mut TaskEntry, at: &str) -> Result<Option<Self>, SpecError> {
-        let (engine, entry) = match (task.redis.take(), task.mariadb.take()) {
-            (None, None) => return Ok(None),
-            (Some(entry), None) => (Engine::Redis, entry),
-            (None, Some(entry)) => (Engine::MariaDb, entry),
-            (Some(_), Some(_)) => {
+        let (engine, entry) = match (task.redis.take(), task.valkey.take(), task.mariadb.take()) {
+            (None, None, None) => return Ok(None),
+            (Some(entry), None, None) => (Engine::Redis, entry),
+            (None, Some(entry), None) => (Engine::Valkey, entry),
+            (None, None, Some(entry)) => (Engine::MariaDb, entry),
+            _ => {
                 return Err(wrong(at, "has more than one driver table", "use a separate service for each"));
             }
         };
@@ -189,6 +238,7 @@ impl EngineSettings {
             port: entry.port.unwrap_or(engine.default_port()),
             data,
             user: entry.user,
+            listen: entry.listen.map_or(Listen::All, |choice| choice.0),
             options: entry.options,
             adopt: entry.adopt,
             keep_old_data: entry.keep_old_data,
@@ -202,6 +252,7 @@ impl EngineSettings {
             port: (self.port != self.engine.default_port()).then_some(self.port),
             data: Some(self.data),
             user: self.user,
+            listen: Some(Choice(self.listen)),
             options: self.options,
             adopt: self.adopt,
             keep_old_data: self.keep_old_data,
@@ -210,6 +261,7 @@ impl EngineSettings {
         task.role = None;
         match self.engine {
             Engine::Redis => task.redis = Some(entry),
+            Engine::Valkey => task.valkey = Some(entry),
             Engine::MariaDb => task.mariadb = Some(entry),
         }
     }

@@ -11,7 +11,7 @@ use crate::spec::driver::postgres::alternate_role;
 use crate::spec::file::table::table;
 use crate::spec::file::{EnvEntry, SecretEntry, TaskEntry};
 use crate::spec::validate::{SpecError, wrong};
-use crate::spec::{Driver, ServedBy, ServiceSpec, TaskSpec};
+use crate::spec::{Driver, PostgresSpec, ServedBy, ServiceSpec, TaskSpec};
 
 /// The name under which a container reaches its host.
 pub const CONTAINER_HOST: &str = "host.muster.internal";
@@ -98,7 +98,9 @@ impl UrlTarget {
         let published = of_primary.find_map(|port| port.publish.filter(|_| Some(port.port) == server_port));
         let port = published
             .ok_or_else(|| format!("service {name} does not publish its server's port; add publish to it"))?;
-        Ok((secret.clone(), Format { before, after: format!("@{host}:{port}/{path}") }))
+        let has_tls = task.driver.as_postgres().is_some_and(PostgresSpec::has_tls);
+        let query = if has_tls { "?sslmode=require" } else { "" };
+        Ok((secret.clone(), Format { before, after: format!("@{host}:{port}/{path}{query}") }))
     }
 
     /// Returns the text before the password, the password, and the URL's path.

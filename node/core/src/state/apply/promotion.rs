@@ -77,8 +77,10 @@ impl State {
             "version: a major upgrade needs pg_upgrade; run 'musterctl service upgrade' first".to_owned()
         } else if old.port != new.port {
             format!("port: cannot change while there is a primary; {restart}")
-        } else if old.tls.is_some() != new.tls.is_some() {
+        } else if old.has_tls() != new.has_tls() {
             format!("tls: cannot be added or removed while there is a primary; {restart}")
+        } else if old.tls_authority != new.tls_authority {
+            format!("tls: cannot get another CA while there is a primary; {restart}")
         } else {
             return Ok(());
         };
@@ -135,6 +137,11 @@ impl State {
         command: &PromotionCommand,
         events: &mut Vec<Event>,
     ) -> Applied {
+        if *command == PromotionCommand::Advance && self.grow_database(name, events) {
+            self.edit_replica_set(name, events, |_, _, _, _| Ok(None))?;
+            return Ok(Effect::TOPOLOGY);
+        }
+
         self.edit_replica_set(name, events, |state, set, context, events| {
             let member_on = |node: NodeId| {
                 set.member_on(node).ok_or_else(|| {

@@ -12,7 +12,7 @@ use crate::event::{Event, EventKind};
 use crate::id::{ServiceName, SlotId};
 use crate::refusal::Refusal;
 use crate::spec::ServiceSpec;
-use crate::spec::driver::postgres::alternate_role;
+use crate::spec::driver::postgres::{alternate_role, extensions_marker};
 use crate::spec::release::{DEFAULT_TIMEOUT, job_name};
 use crate::state::job::{Job, Run, RunOutcome};
 use crate::state::release::ReleaseWait;
@@ -332,7 +332,7 @@ impl State {
         (end.result.outcome == RunOutcome::Lost).then_some(end.at)
     }
 
-    /// Whether a database is about to change its primary, or has yet to create a declared database or role.
+    /// Whether a database is about to change its primary, or has yet to create a declared database, role or extension.
     fn would_fail_migration(&self, name: &ServiceName) -> bool {
         let Some((service, set)) = self.services.get(name).zip(self.replica_sets.get(name)) else {
             return false;
@@ -349,7 +349,18 @@ impl State {
         let Some((postgres, existing)) = postgres.zip(existing) else { return false };
 
         let alternates = postgres.alternate_passwords.keys().map(|database| alternate_role(database));
-        postgres.databases.keys().cloned().chain(alternates).any(|role| !existing.contains(&role))
+        let extensions = postgres
+            .settings
+            .extensions
+            .iter()
+            .filter_map(|(database, names)| extensions_marker(database, names));
+        postgres
+            .databases
+            .keys()
+            .cloned()
+            .chain(alternates)
+            .chain(extensions)
+            .any(|entry| !existing.contains(&entry))
     }
 
     /// Gives a run that has not begun the images of the version that waits for it.

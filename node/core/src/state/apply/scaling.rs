@@ -1,4 +1,4 @@
-//! Decisions of the autoscaler, and its pause.
+//! Automatic changes of a count: the decisions of the autoscaler with its pause, and the growth of databases.
 
 use std::sync::Arc;
 
@@ -61,6 +61,21 @@ impl State {
         let event = self.service_event(EventKind::ServiceScaled, name, message);
         events.push(event.with("from", from).with("to", to).with("reason", reason));
         Effect::TOPOLOGY
+    }
+
+    /// Raises the count of a database if that is due, and returns whether it was. The quorum follows as the standbys catch up (P10).
+    pub(super) fn grow_database(&mut self, name: &ServiceName, events: &mut Vec<Event>) -> bool {
+        let Some(to) = self.due_count(name, self.now) else { return false };
+        let Ok(service) = self.existing_service_mut(name) else { return false };
+        let Mode::Promotable(replication) = service.spec.mode else { return false };
+        Arc::make_mut(&mut service.spec).set_count(to);
+
+        let from = replication.count;
+        let reason = "further hosts can run it";
+        let message = format!("service {name} was scaled automatically from {from} to {to}: {reason}");
+        let event = self.service_event(EventKind::ServiceScaled, name, message);
+        events.push(event.with("from", from).with("to", to).with("reason", reason));
+        true
     }
 
     /// Pauses or resumes autoscaling, if the service has it. Returns whether that changed anything.

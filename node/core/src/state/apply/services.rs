@@ -341,10 +341,12 @@ impl State {
         if count > MAX_COUNT {
             return Err(Refusal::Limit { resource: "instances of a service", limit: MAX_COUNT as usize });
         }
+        // An operator's count also ends the growth of a database.
+        let grows = matches!(service.spec.mode, Mode::Promotable(replication) if replication.grows);
         let spec = ServiceSpec { mode, ..(*service.spec).clone() };
         check_min_ready(&spec)?;
         let is_paused_now = self.pause_scaling(name, true, events);
-        if old == count {
+        if old == count && !grows {
             return Ok(if is_paused_now { Effect::TOPOLOGY } else { Effect::NONE });
         }
         if spec.pinned || mode.is_promotable() {
@@ -362,7 +364,7 @@ impl State {
     }
 
     fn scaled(&self, replication: Replication, count: u32) -> Replication {
-        let scaled = replication.with_count(count);
+        let scaled = Replication { grows: false, ..replication }.with_count(count);
         if self.has_features(features::LEVEL_19_DERIVED_DEFAULTS) {
             return scaled;
         }

@@ -1,13 +1,16 @@
-//! The default of `confirmed_by` follows the count.
+//! The default of `confirmed_by` follows the count, and an omitted count follows the hosts.
 
-use muster_core::command::Command;
+use muster_core::command::{Command, NodeChange};
+use muster_core::id::NodeId;
 use muster_core::problem::replication::Assessment;
 use muster_core::refusal::Refusal;
 use muster_core::spec::file::ServiceEntry;
 use muster_core::spec::{Confirmations, Mode, Replication, ServiceSpec};
 use muster_core::state::features::{HIGHEST, LEVEL_19_DERIVED_DEFAULTS};
+use muster_core::state::growth::PROBING_TIME;
+use muster_core::state::replica_sets::PromotionCommand;
 
-use super::{database, set, settle};
+use super::{database, promotion, set, settle};
 use crate::world::{World, name};
 
 fn with(count: u32, confirmations: Confirmations) -> ServiceSpec {
@@ -46,6 +49,74 @@ fn a_database_that_grows_is_ready_for_a_failover_only_once_commits_wait() {
     scale(&mut world, 1).unwrap();
     settle(&mut world);
     assert_eq!((set(&world).quorum.confirmed_by, set(&world).members.len()), (0, 1));
+}
+
+fn growing() -> ServiceSpec {
+    ServiceSpec { mode: Mode::Promotable(Replication { grows: true, ..Replication::new(1) }), ..database(1) }
+}
+
+fn on_one_host(spec: ServiceSpec) -> World {
+    let mut world = World::new(1, 1);
+    world.put(spec).reply.unwrap();
+    settle(&mut world);
+    world
+}
+
+fn join(world: &mut World) -> NodeId {
+    let node = world.add_node();
+    world.open(node, Vec::new()).reply.unwrap();
+    node
+}
+
+/// Returns the count after the hosts have been probed, and the leader has proposed any step that is due.
+fn count_after_probing(world: &mut World) -> u32 {
+    world.wait(PROBING_TIME);
+    if world.state.overdue_replica_sets(world.now).next().is_some() {
+        world.must(promotion(PromotionCommand::Advance));
+    }
+    let Mode::Promotable(replication) = world.state.services[&name("db")].spec.mode else { unreachable!() };
+    replication.count
+}
+
+#[test]
+fn an_omitted_count_follows_joins_up_to_three_and_never_falls() {
+    let mut world = on_one_host(growing());
+    let second = join(&mut world);
+    assert_eq!(world.state.due_count(&name("db"), world.now), None);
+    assert_eq!(count_after_probing(&mut world), 2);
+    assert_eq!(set(&world).active_quorum().confirmed_by, 0, "commits must not wait for the first copy");
+    settle(&mut world);
+    assert_eq!(set(&world).quorum.confirmed_by, 1);
+
+    join(&mut world);
+    join(&mut world);
+    assert_eq!(count_after_probing(&mut world), 3);
+    settle(&mut world);
+
+    world.close(world.state.nodes[&second].session.unwrap());
+    assert!(!world.put(growing()).reply.unwrap().changed);
+    world.put(ServiceSpec { priority: 7, ..growing() }).reply.unwrap();
+    world.must(Command::RollbackService { service: name("db") });
+    assert_eq!((count_after_probing(&mut world), set(&world).quorum.confirmed_by), (3, 1));
+}
+
+#[test]
+fn no_database_grows_onto_an_unusable_host_or_against_its_operator() {
+    let mut world = on_one_host(growing());
+    let witness = world.add_witness();
+    world.open(witness, Vec::new());
+    world.add_node();
+    let cordoned = join(&mut world);
+    world.must(Command::ChangeNode { node: cordoned, change: NodeChange::Cordon(true) });
+    assert_eq!(count_after_probing(&mut world), 1);
+
+    scale(&mut world, 1).unwrap();
+    join(&mut world);
+    assert_eq!(count_after_probing(&mut world), 1);
+
+    let mut world = on_one_host(database(1));
+    join(&mut world);
+    assert_eq!(count_after_probing(&mut world), 1);
 }
 
 #[test]

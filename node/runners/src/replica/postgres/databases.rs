@@ -1,17 +1,18 @@
 //! Creates the declared databases and their roles on the primary, and regularly compares them with their declaration.
 //!
-//! Nothing is ever dropped, and an existing database is not changed. A comparison that finds the catalogs unchanged costs one
+//! Nothing is ever dropped, and an existing database only gets its declared extensions. A comparison that finds the catalogs unchanged costs one
 //! query. All records are in the catalogs, so they are replicated, backed up and restored together with the databases.
 
 mod catalog;
+mod contents;
 mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_core::problem::kind;
-use muster_core::promotion::{Directive, Password, Passwords};
-use muster_core::spec::driver::postgres::alternate_role;
+use muster_core::promotion::{Directive, Password, Passwords, Settings};
+use muster_core::spec::driver::postgres::{alternate_role, extensions_marker};
 
 use self::catalog::Catalog;
 use self::repair::Round;
@@ -24,6 +25,8 @@ use crate::task_clock::{self, Instant};
 pub(super) const COMMENT: &str = "Muster has set the password from the secret of revision ";
 /// The interval between two comparisons.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between two inspections of the tables and extensions, which need a connection to each database.
+const CONTENTS_INTERVAL: Duration = Duration::from_secs(45);
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// After so many failed rounds, a declaration is unlikely to succeed without an operator.
@@ -41,16 +44,19 @@ struct Role {
     database: String,
     /// `None`: its secret is not one line of text.
     password: Option<Password>,
+    /// The declared extensions of its database.
+    extensions: BTreeSet<String>,
 }
 
 /// The declared roles. Each owner precedes its alternate role.
-fn declared_roles(passwords: &Passwords) -> Vec<Role> {
+fn declared_roles(passwords: &Passwords, settings: &Settings) -> Vec<Role> {
     let mut roles = Vec::new();
     for (database, password) in &passwords.databases {
         let role = |name, password: &Option<Password>| Role {
             name,
             database: database.clone(),
             password: password.clone(),
+            extensions: settings.extensions.get(database).cloned().unwrap_or_default(),
         };
         roles.push(role(database.clone(), password));
         roles.extend(passwords.alternates.get(database).map(|it| role(alternate_role(database), it)));
@@ -68,6 +74,8 @@ pub(super) struct State {
     failures: u32,
     /// When the next comparison is due; `None`: at once.
     due: Option<Instant>,
+    /// When the next round is due although the shared catalogs are unchanged.
+    contents_due: Option<Instant>,
     /// `CREATE DATABASE` can wait for a checkpoint, and must not delay the directives.
     work: Option<Background<Round>>,
     /// The descriptions of recent repairs, with the time at which each report ends.
@@ -91,11 +99,12 @@ impl State {
             self.finish(round);
         }
         if let Some(passwords) = directive.passwords.as_ref().filter(|_| self.work.is_none()) {
-            let declared = declared_roles(passwords);
+            let declared = declared_roles(passwords, &directive.settings);
             self.has_attempted |= declared == self.last.declared;
             if declared != self.last.declared || self.needs_round(session).await {
-                let (session, applied) = (layout.session(), self.applied.clone());
-                let round = async move { Ok(Round::run(session, declared, &applied).await) };
+                let layout = layout.clone();
+                let applied = self.applied.clone();
+                let round = async move { Ok(Round::run(&layout, declared, &applied).await) };
                 self.work = Some(Background::spawn(round));
             }
         }
@@ -105,6 +114,8 @@ impl State {
     fn finish(&mut self, mut round: Round) {
         let now = task_clock::now();
         self.due = Some(now + if round.failure.is_some() { RETRY_PAUSE } else { INTERVAL });
+        // An operator who has corrected a reported difference expects to see that soon.
+        self.contents_due = Some(now + if round.findings.is_empty() { CONTENTS_INTERVAL } else { INTERVAL });
         self.repairs.retain(|_, until| now < *until);
         self.repairs.extend(round.repairs.drain(..).map(|repair| (repair, now + REPAIR_REPORT_TIME)));
         if round.failure.is_none() || round.declared != self.last.declared {
@@ -123,7 +134,9 @@ impl State {
             return false;
         }
         self.due = Some(now + INTERVAL);
-        if self.last.failure.is_some() {
+        let are_contents_due =
+            !self.last.declared.is_empty() && self.contents_due.is_some_and(|due| now >= due);
+        if self.last.failure.is_some() || are_contents_due {
             return true;
         }
         let found = Catalog::read(session, &self.last.declared).await;
@@ -134,7 +147,8 @@ impl State {
     pub fn settled_roles(&self) -> BTreeSet<String> {
         // One faulty declaration must not hold up the applications of the other databases.
         let roles = if self.failures >= LASTING_FAILURES { &self.last.declared } else { &self.applied };
-        roles.iter().map(|role| role.name.clone()).collect()
+        let markers = roles.iter().filter_map(|role| extensions_marker(&role.database, &role.extensions));
+        roles.iter().map(|role| role.name.clone()).chain(markers).collect()
     }
 
     /// The differences that need an operator, and the recent repairs.

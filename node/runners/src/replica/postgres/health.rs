@@ -56,6 +56,10 @@ impl Postgres {
     ) -> Result<(), Error> {
         if self.health.due.is_none_or(|due| task_clock::now() >= due) {
             self.check_health().await?;
+            if let Err(error) = self.provide_certificate(directive) {
+                self.health.problem.get_or_insert(format!("cannot renew the server's certificate: {error}"));
+            }
+            self.test_extensions(directive).await;
             self.test_retention().await;
             self.health.postpone();
         }

@@ -233,6 +233,7 @@ impl Postgres {
         self.settings.accepted =
             stored.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
         self.settings.invalid_parameters = None;
+        self.provide_certificate(directive)?;
         self.strip_overrides()?;
         self.check_parameters(directive).await?;
         self.settings.resolve_peers(directive).await;

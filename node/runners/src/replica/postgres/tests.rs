@@ -46,6 +46,7 @@ impl Fixture {
             adopt: None,
             settings: Settings::default(),
             tls: None,
+            tls_authority: None,
             archive: None,
             keep_old_data: None,
         };

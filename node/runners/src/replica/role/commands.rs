@@ -29,6 +29,8 @@ const NOT_READY_PAUSES: (Duration, Duration) = (Duration::from_millis(5), Durati
 pub(super) enum Verb {
     Status,
     Position,
+    /// `position`, with the request to look for unsaved changes too.
+    Inspect,
     Promote,
     Follow,
 }
@@ -37,7 +39,7 @@ impl fmt::Display for Verb {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Status => "role.status",
-            Self::Position => "role.position",
+            Self::Position | Self::Inspect => "role.position",
             Self::Promote => "role.promote",
             Self::Follow => "role.follow",
         })
@@ -95,11 +97,13 @@ impl Commands {
     ) -> Result<Outcome, Error> {
         let argv = match verb {
             Verb::Status => &self.role.status,
-            Verb::Position => &self.role.position,
+            Verb::Position | Verb::Inspect => &self.role.position,
             Verb::Promote => &self.role.promote,
             Verb::Follow => &self.role.follow,
         };
-        let output = process::run(&mut self.command(argv, directive, is_empty)?, limit).await;
+        let mut command = self.command(argv, directive, is_empty)?;
+        command.env("MUSTER_INSPECT", if verb == Verb::Inspect { "1" } else { "" });
+        let output = process::run(&mut command, limit).await;
         let output = output.map_err(|error| Error::Failed(format!("{verb}: {error}")))?;
         let output = self.without_secrets(output);
         let reason = output.stderr.lines().map(printable).rfind(|line| !line.is_empty());
@@ -145,7 +149,7 @@ impl Commands {
 }
 
 /// Every variable is always set, so that none is inherited. One that does not apply is empty.
-fn variables(directive: &Directive, is_empty: bool) -> [(&'static str, String); 9] {
+fn variables(directive: &Directive, is_empty: bool) -> [(&'static str, String); 10] {
     let (primary, is_first) = match directive.order {
         Order::Lead { is_first, .. } => (Some(directive.member), is_first),
         Order::Follow { primary, .. } => (Some(primary), false),
@@ -154,7 +158,9 @@ fn variables(directive: &Directive, is_empty: bool) -> [(&'static str, String); 
     let flag = |is_set: bool| if is_set { "1" } else { "" }.to_owned();
     let peers: Vec<_> = directive.peers.iter().map(|(id, address)| format!("{id}={address}")).collect();
     let quorum: Vec<_> = directive.quorum.members.iter().map(ToString::to_string).collect();
+    let own = directive.peers.get(&directive.member).into_iter().chain(&directive.further_addresses);
     [
+        ("MUSTER_ADDRESSES", own.map(String::as_str).collect::<Vec<_>>().join(" ")),
         ("MUSTER_INSTANCE", directive.member.to_string()),
         ("MUSTER_PEERS", peers.join(" ")),
         ("MUSTER_PRIMARY", primary.map(|id| id.to_string()).unwrap_or_default()),

@@ -5,6 +5,7 @@
 //!   streaming                  a standby is connected and consistent
 //!   standbys ID=LAG ...        the standbys that are connected to a primary
 //!   problem TEXT               a fault that needs an operator
+//!   unsaved TEXT               changes that a failover would lose; only with MUSTER_INSPECT
 //! ```
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ pub(super) struct Reading {
     pub is_streaming: bool,
     pub standbys: Option<BTreeMap<MemberId, u64>>,
     pub problem: Option<String>,
+    pub unsaved: Option<String>,
 }
 
 /// Replaces control characters by spaces, and trims the text.
@@ -49,10 +51,13 @@ pub(super) fn parse(text: &str) -> Result<Reading, String> {
             ("problem", text) if reading.problem.is_none() && !text.is_empty() => {
                 reading.problem = Some(printable(text));
             }
+            ("unsaved", text) if reading.unsaved.is_none() && !text.is_empty() => {
+                reading.unsaved = Some(printable(text));
+            }
             _ => {
                 return Err(unexpected(
                     line,
-                    "at most one each of \"streaming\", \"standbys\" and \"problem TEXT\"",
+                    "at most one each of \"streaming\", \"standbys\", \"problem TEXT\" and \"unsaved TEXT\"",
                 ));
             }
         }
@@ -67,7 +72,7 @@ pub(super) fn redacted(text: &str, redact: impl Fn(&str) -> String) -> String {
         return redact(text);
     }
     let lines = text.lines().map(|line| match line.trim().split_once([' ', '\t']) {
-        Some(("problem", problem)) => format!("problem {}", redact(problem)),
+        Some((kind @ ("problem" | "unsaved"), text)) => format!("{kind} {}", redact(text)),
         _ => line.to_owned(),
     });
     lines.collect::<Vec<_>>().join("\n")
@@ -143,7 +148,7 @@ mod tests {
             lines.extend(standbys.iter().map(|all| {
                 all.iter().fold("standbys".to_owned(), |line, (id, lag)| format!("{line}{space}{id}={lag}"))
             }));
-            let expected = Reading { position: Position { timeline, offset }, is_streaming, standbys, problem };
+            let expected = Reading { position: Position { timeline, offset }, is_streaming, standbys, problem, unsaved: None };
             prop_assert_eq!(parse(&lines.join(&end)), Ok(expected));
         }
 

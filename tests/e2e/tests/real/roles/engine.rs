@@ -1,4 +1,4 @@
-//! The differences between the databases: their example files and their clients.
+//! The differences between the databases: their service files and their clients.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -33,7 +33,7 @@ pub enum Engine {
     MariaDb,
 }
 
-/// The parts of an example file that a case replaces or depends on.
+/// A service file, and the parts of it that a case replaces or depends on.
 pub struct Example {
     pub file: &'static str,
     pub script: &'static str,
@@ -48,7 +48,7 @@ impl Engine {
     pub fn example(self) -> Example {
         match self {
             Self::Redis => Example {
-                file: "redis-replicated.toml",
+                file: include_str!("redis.toml"),
                 script: "redis",
                 service: "sessions",
                 secret: "redis-password",
@@ -57,7 +57,7 @@ impl Engine {
                 port: "6379",
             },
             Self::MariaDb => Example {
-                file: "mariadb.toml",
+                file: include_str!("mariadb.toml"),
                 script: "mariadb",
                 service: "shop-db",
                 secret: "mariadb-replication",

@@ -28,7 +28,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Forms the cluster, and prepares the hosts as the example's comments say.
+    /// Forms the cluster, and prepares the hosts as the packages would.
     pub fn prepare(cluster: &mut Cluster, engine: Engine) -> Result<Self, HarnessError> {
         let (example, root) = (engine.example(), cluster.dir().join("roles"));
         let user = User::from_name(example.user).map_err(HarnessError::errno("looking up a user"))?;
@@ -66,8 +66,8 @@ impl Service {
     /// Applies the example with further keys of `[service.task.role]`.
     pub fn apply(&self, cluster: &Cluster, confirmed_by: u32, role_keys: &str) -> TestResult {
         let (example, root) = (self.engine.example(), self.root.display().to_string());
-        let file = fs::read_to_string(Path::new(DEPLOY).join("examples").join(example.file))
-            .map_err(HarnessError::io(example.file))?
+        let file = example
+            .file
             .replace("confirmed_by = 1", &format!("confirmed_by = {confirmed_by}"))
             .replace(&format!("name = {:?}", example.service), &format!("name = {SERVICE:?}"))
             .replace("/usr/lib/muster/roles", &root)

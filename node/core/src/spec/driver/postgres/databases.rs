@@ -1,6 +1,6 @@
 //! `databases` of a `postgres` task: the databases that the primary creates, each with a role of the same name as its owner.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{DEFAULT_USER, PostgresSpec};
 use crate::id::SecretName;
@@ -11,6 +11,8 @@ use crate::spec::validate::{SpecError, wrong};
 
 /// The most databases. Each directive carries all their passwords.
 pub const MAX_DATABASES: usize = 32;
+/// The most extensions of one database.
+const MAX_EXTENSIONS: usize = 32;
 /// PostgreSQL truncates a longer name.
 const MAX_NAME_BYTES: usize = 63;
 /// Databases that always exist, and names that no role can have.
@@ -28,6 +30,8 @@ table!(
         /// The secret with the password of a second login role, `NAME_alt`, which acts as the owner; `{}` generates it. Default: no such
         /// role.
         alternate_password: Option<AlternateEntry>,
+        /// The extensions to create in it, such as `vector`; at most 32. Every host needs their packages. Muster never drops one.
+        extensions: BTreeSet<String>,
     }
 );
 
@@ -65,30 +69,58 @@ pub(super) fn read(
     Ok((owners, alternates))
 }
 
+pub(super) fn read_extensions(
+    entries: &BTreeMap<String, DatabaseEntry>,
+) -> BTreeMap<String, BTreeSet<String>> {
+    let with_extensions = entries.iter().filter(|(_, entry)| !entry.extensions.is_empty());
+    with_extensions.map(|(name, entry)| (name.clone(), entry.extensions.clone())).collect()
+}
+
 pub(super) fn print(spec: &PostgresSpec) -> BTreeMap<String, DatabaseEntry> {
     let secret = |name: &SecretName| SecretEntry { secret: Some(name.clone()) };
     let entry = |(name, password): (&String, &SecretName)| {
         let alternate = spec.alternate_passwords.get(name);
         let alternate_password = alternate.map(|name| AlternateEntry { secret: Some(name.clone()) });
-        (name.clone(), DatabaseEntry { password: Some(secret(password)), alternate_password })
+        let extensions = spec.settings.extensions.get(name).cloned().unwrap_or_default();
+        (name.clone(), DatabaseEntry { password: Some(secret(password)), alternate_password, extensions })
     };
     spec.databases.iter().map(entry).collect()
 }
 
-/// Warns about an alternate role that no line of `hba` admits. Files, patterns and other groups may admit any name.
-pub(super) fn hba_warning(spec: &PostgresSpec, at: &str) -> Option<String> {
-    let admits = |line: &String, database: &str| {
-        let mut fields = line.split_whitespace().skip(1);
-        let mut has = |names: &[&str]| {
-            let is_match = |name: &str| names.contains(&name) || name.starts_with(['@', '/', '+']);
-            fields.next().is_some_and(|field| field.split(',').any(is_match))
-        };
-        // A quoted name can contain spaces, and is not analysed.
-        line.contains('"')
-            || line == super::DERIVED
-            || (has(&["all", "samerole", database]) && has(&["all", &alternate_role(database)]))
+/// Whether a line of `hba` may admit a role to a database. Files, patterns and groups may admit any name.
+fn admits(line: &str, database: &str, role: &str) -> bool {
+    // A quoted name can contain spaces, and is not analysed.
+    if line.contains('"') || line == super::DERIVED || line.starts_with("include") {
+        return true;
+    }
+
+    let mut fields = line.split_whitespace().skip(1);
+    let mut has = |names: &[&str]| {
+        let is_match = |name: &str| names.contains(&name) || name.starts_with(['@', '/', '+']);
+        fields.next().is_some_and(|field| field.ends_with(',') || field.split(',').any(is_match))
     };
-    let is_refused = |database: &&String| !spec.settings.hba.iter().any(|line| admits(line, database));
+    let same_user = if role == database { "sameuser" } else { "all" };
+    has(&["all", "samerole", "samegroup", same_user, database]) && has(&["all", role])
+}
+
+impl PostgresSpec {
+    /// The first declared database whose owner no line of `hba` admits. Without any line, clients use the Unix socket.
+    pub(crate) fn database_without_hba(&self) -> Option<&str> {
+        let lines = &self.settings.hba;
+        if lines.is_empty() {
+            return None;
+        }
+        let is_refused = |database: &&str| !lines.iter().any(|line| admits(line, database, database));
+        self.databases.keys().map(String::as_str).find(is_refused)
+    }
+}
+
+/// Warns about an alternate role that no line of `hba` admits.
+pub(super) fn hba_warning(spec: &PostgresSpec, at: &str) -> Option<String> {
+    let is_refused = |database: &&String| {
+        let role = alternate_role(database);
+        !spec.settings.hba.iter().any(|line| admits(line, database, &role))
+    };
     let database = spec.alternate_passwords.keys().find(is_refused)?;
     Some(format!(
         "{at}.hba: no line admits the role {} to the database {database}; write +{database} as the user, which admits both of \
@@ -143,5 +175,35 @@ pub(super) fn check(spec: &PostgresSpec, at: &str) -> Result<(), SpecError> {
             return Err(wrong(path, "is a name that PostgreSQL or Muster uses", "use another name"));
         }
     }
+    check_extensions(spec, at)?;
     check_alternates(spec, at)
+}
+
+fn check_extensions(spec: &PostgresSpec, at: &str) -> Result<(), SpecError> {
+    let is_name = |name: &String| {
+        (1..=MAX_NAME_BYTES).contains(&name.len())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
+    };
+    for (database, extensions) in &spec.settings.extensions {
+        let path = format!("{at}.databases.{}.extensions", database.escape_debug());
+        if !spec.databases.contains_key(database) {
+            return Err(wrong(path, "belongs to no declared database", "declare the database"));
+        }
+        if extensions.len() > MAX_EXTENSIONS {
+            return Err(wrong(path, format!("has {} entries", extensions.len()), "declare at most 32"));
+        }
+        if let Some(name) = extensions.iter().find(|name| !is_name(name)) {
+            let problem = format!("{name:?} is not the name of an extension");
+            return Err(wrong(path, problem, "use 1 to 63 letters, digits, underscores and hyphens"));
+        }
+    }
+    Ok(())
+}
+
+/// The entry among a primary's declared roles which says that a database has all these extensions.
+#[must_use]
+pub fn extensions_marker(database: &str, extensions: &BTreeSet<String>) -> Option<String> {
+    let names = Vec::from_iter(extensions.iter().map(String::as_str)).join(",");
+    (!names.is_empty())
+        .then(|| format!("{database}/{:.16}", blake3::hash(names.as_bytes()).to_hex().as_str()))
 }

@@ -13,7 +13,7 @@ use crate::promotion::Settings;
 use crate::spec::file::print::unless;
 use crate::spec::file::read::missing;
 use crate::spec::file::schema::KeyValue;
-use crate::spec::file::table::table;
+use crate::spec::file::table::{SwitchOrTable, switch_or_table, table};
 use crate::spec::file::{SecretEntry, Size};
 use crate::spec::validate::{SpecError, wrong};
 
@@ -52,8 +52,8 @@ table!(
         copy_rate: Option<Size>,
         /// The pgBackRest repository from which standbys are restored. Default: they are copied from the primary.
         pgbackrest: Option<PgBackRestEntry>,
-        /// The certificate and key of the server. Default: no TLS.
-        tls: Option<TlsEntry>,
+        /// `true` turns on TLS with certificates that Muster issues and renews. A table names your own files. Default: no TLS.
+        tls: Option<TlsKey>,
         /// The databases to create, each owned by a role of the same name; at most 32. Muster never drops one.
         databases: BTreeMap<String, DatabaseEntry>,
         /// Server parameters, as in `postgresql.conf`; at most 256.
@@ -62,16 +62,64 @@ table!(
 );
 
 table!(
-    /// The TLS files of a PostgreSQL server.
+    /// The TLS files of a PostgreSQL server, or the CA that issues them.
     TlsEntry, "tls" {
-        /// The path of the server's certificate on each host. Required.
+        /// The path of the server's certificate on each host.
         certificate: Option<String>,
-        /// The path of the server's private key on each host. Required.
+        /// The path of the server's private key on each host. It is required with `certificate`.
         key: Option<String>,
         /// The path of the CA certificate with which standbys verify the primary. Default: it is not verified.
         ca: Option<String>,
+        /// Instead of the files: the secret with the ECDSA P-256 key of the CA. `tls = true` generates the secret `SERVICE-tls`.
+        authority: Option<SecretEntry>,
     }
 );
+
+/// The value of the key `tls`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+pub enum TlsKey {
+    /// The short form. Reading a file replaces `true` by a table with `authority`.
+    Enabled(bool),
+    Table(TlsEntry),
+}
+
+impl TlsKey {
+    pub(in crate::spec) fn issued_by(secret: SecretName) -> Self {
+        Self::Table(TlsEntry { authority: Some(SecretEntry { secret: Some(secret) }), ..TlsEntry::default() })
+    }
+
+    /// Returns the files, and the secret of the CA.
+    fn read(self, at: &str) -> Result<(Option<Tls>, Option<SecretName>), SpecError> {
+        let Self::Table(TlsEntry { certificate, key, ca, authority }) = self else { return Ok((None, None)) };
+        let authority = authority.and_then(|entry| entry.secret);
+        match (certificate, key, authority) {
+            (Some(certificate), Some(key), authority) => Ok((Some(Tls { certificate, key, ca }), authority)),
+            (None, None, Some(authority)) if ca.is_none() => Ok((None, Some(authority))),
+            _ => Err(wrong(
+                format!("{at}.tls"),
+                "is incomplete",
+                "add certificate and key, or write tls = true",
+            )),
+        }
+    }
+
+    fn of(spec: &PostgresSpec) -> Option<Self> {
+        let Some(Tls { certificate, key, ca }) = spec.tls.clone() else {
+            return spec.tls_authority.clone().map(Self::issued_by);
+        };
+        Some(Self::Table(TlsEntry { certificate: Some(certificate), key: Some(key), ca, authority: None }))
+    }
+}
+
+impl<'de> Deserialize<'de> for TlsKey {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(match switch_or_table(deserializer, "true, or a table with certificate and key")? {
+            SwitchOrTable::Switch(is_enabled) => Self::Enabled(is_enabled),
+            SwitchOrTable::Table(entry) => Self::Table(entry),
+        })
+    }
+}
 
 table!(
     /// A pgBackRest repository.
@@ -106,13 +154,7 @@ impl PostgresEntry {
             let remedy = "create a secret with 'musterctl secret create', and write { secret = \"NAME\" }";
             entry.and_then(|entry| entry.secret).ok_or_else(|| missing(format!("{at}.{key}"), remedy))
         };
-        let tls = self.tls.map(|tls| {
-            let (certificate, key) = tls
-                .certificate
-                .zip(tls.key)
-                .ok_or_else(|| wrong(format!("{at}.tls"), "is incomplete", "add certificate and key"))?;
-            Ok(Tls { certificate, key, ca: tls.ca })
-        });
+        let (tls, tls_authority) = self.tls.map_or(Ok((None, None)), |tls| tls.read(at))?;
         if self.archive_command.is_some() != self.restore_command.is_some() {
             return Err(wrong(
                 at,
@@ -123,6 +165,7 @@ impl PostgresEntry {
         let parameters = self.parameters.into_iter().map(|(name, value)| (name, value.0)).collect();
         let pgbackrest = self.pgbackrest.map(|entry| entry.read(at)).transpose()?;
         let copy = CopySettings { rate: self.copy_rate.map(|size| size.0), pgbackrest };
+        let extensions = databases::read_extensions(&self.databases);
         let (databases, alternate_passwords) = databases::read(self.databases, at)?;
         Ok(PostgresSpec {
             programs,
@@ -140,8 +183,9 @@ impl PostgresEntry {
             databases,
             alternate_passwords,
             adopt: self.adopt,
-            settings: Settings { parameters, hba: self.hba, copy },
-            tls: tls.transpose()?,
+            settings: Settings { parameters, hba: self.hba, copy, extensions },
+            tls,
+            tls_authority,
             archive: self.archive_command.zip(self.restore_command),
             keep_old_data: self.keep_old_data,
         })
@@ -176,11 +220,7 @@ impl From<&PostgresSpec> for PostgresEntry {
                 .pgbackrest
                 .clone()
                 .map(|PgBackRest { stanza, config }| PgBackRestEntry { stanza: Some(stanza), config }),
-            tls: spec.tls.clone().map(|tls| TlsEntry {
-                certificate: Some(tls.certificate),
-                key: Some(tls.key),
-                ca: tls.ca,
-            }),
+            tls: TlsKey::of(spec),
             parameters: parameters.map(|(name, value)| (name.clone(), Parameter(value.clone()))).collect(),
         }
     }

@@ -60,6 +60,10 @@ pub(super) struct Found {
     /// The owner of the database; `None` if the database does not exist.
     pub owner: Option<String>,
     pub record: Option<Record>,
+    /// Whether the database refuses even the superuser.
+    pub is_closed: bool,
+    /// Whether the role lacks `CONNECT`, or a connection limit of 0 applies to it.
+    pub is_locked_out: bool,
 }
 
 impl From<&Row> for Found {
@@ -74,6 +78,8 @@ impl From<&Row> for Found {
         });
         Self {
             role,
+            is_closed: row.is_true("is_closed"),
+            is_locked_out: row.is_true("is_locked_out"),
             owner: Some(row.text("owner").to_owned()).filter(|owner| !owner.is_empty()),
             record: [Record::Pending, Record::Created]
                 .into_iter()
@@ -97,13 +103,15 @@ impl Catalog {
         let query = format!(
             "SELECT name, r.oid IS NOT NULL AS has_role, rolsuper, rolcanlogin, rolvaliduntil < now() AS is_expired, rolpassword, \
              shobj_description(r.oid, 'pg_authid') AS comment, pg_get_userbyid(datdba) AS owner, \
+             NOT datallowconn OR datconnlimit = -2 AS is_closed, \
+             rolconnlimit = 0 OR datconnlimit = 0 OR NOT has_database_privilege(r.oid, d.oid, 'CONNECT') AS is_locked_out, \
              EXISTS (SELECT FROM pg_auth_members WHERE member = r.oid AND pg_get_userbyid(roleid) = db) \
              AND EXISTS (SELECT FROM pg_db_role_setting WHERE setrole = r.oid AND setdatabase = 0 \
              AND ('role=' || db) = ANY (setconfig)) AS acts_as_owner, \
              (SELECT min(split_part(entry, '=', 2)) FROM pg_db_role_setting, unnest(setconfig) entry \
              WHERE setrole = to_regrole('{REPLICATION_ROLE}') AND split_part(entry, '=', 1) = setting) AS record \
              FROM (VALUES {}) AS declared (name, db, setting) \
-             LEFT JOIN pg_authid r ON rolname = name LEFT JOIN pg_database ON datname = db",
+             LEFT JOIN pg_authid r ON rolname = name LEFT JOIN pg_database d ON datname = db",
             declared.iter().map(value).collect::<Vec<_>>().join(", ")
         );
         let rows = session.rows(&query).await?;

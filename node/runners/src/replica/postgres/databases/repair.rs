@@ -1,16 +1,17 @@
 //! One comparison of the declared databases with the catalogs, and the changes that follow from it.
 //!
 //! A difference that an administrator may have intended is only reported: a missing database, another owner, or a role that
-//! cannot log in. All three are normal while a database is being restored by hand.
+//! cannot log in or use a table. All these are normal while a database is being restored by hand.
 
 use muster_core::problem::kind;
 use muster_core::promotion::Password;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 
 use super::catalog::{Attributes, Catalog, Found, Record};
-use super::{COMMENT, Role};
+use super::{COMMENT, Role, contents};
 use crate::replica::backend::Error;
 use crate::replica::log_line;
+use crate::replica::postgres::Layout;
 use crate::replica::postgres::passwords::{is_verifier_of, verifier};
 use crate::replica::postgres::sql::{CHECKPOINT_TIME, Session};
 use crate::replica::probes::Finding;
@@ -35,7 +36,8 @@ impl Round {
     }
 
     /// `applied`: the roles that this primary has already set up. A failure with one database does not withhold the others.
-    pub async fn run(mut session: Session, declared: Vec<Role>, applied: &[Role]) -> Self {
+    pub async fn run(layout: &Layout, declared: Vec<Role>, applied: &[Role]) -> Self {
+        let mut session = layout.session();
         let catalog = match Catalog::read(&mut session, &declared).await {
             Ok(catalog) => catalog,
             Err(error) => return Self::failed(declared, &error),
@@ -46,13 +48,18 @@ impl Round {
             let Some(found) = catalog.0.get(&role.name).filter(|_| failed != Some(&role.database)) else {
                 continue;
             };
-            if let Err(error) = round.provide(&mut session, role, found, applied.contains(role)).await {
+            let mut result = round.provide(&mut session, role, found, applied.contains(role)).await;
+            if result.is_err() {
+                failed = Some(&role.database);
+            } else if role.name == role.database {
+                result = round.provide_contents(layout, role, found).await;
+            }
+            if let Err(error) = result {
                 let Role { name, database, .. } = role;
                 let own = if name == database { "its role".to_owned() } else { format!("the role {name}") };
                 round
                     .failure
                     .get_or_insert(format!("cannot set up the database {database} and {own}: {error}"));
-                failed = Some(database);
             }
         }
         let settled = if round.has_changed { Catalog::default() } else { catalog };
@@ -80,6 +87,16 @@ impl Round {
         }
         self.provide_role(session, role, password, found.role.as_ref(), was_applied).await?;
         let (database, identifier) = (&role.database, escape_identifier(&role.database));
+        if found.is_closed && is_owner {
+            self.report(format!(
+                "the database {database} accepts no connections; run ALTER DATABASE {identifier} ALLOW_CONNECTIONS true"
+            ));
+        } else if found.is_locked_out {
+            self.report(format!(
+                "the role {} cannot connect to its database; grant it CONNECT, and remove any CONNECTION LIMIT 0 of both",
+                role.name
+            ));
+        }
         match (&found.owner, record) {
             _ if !is_owner => {}
             (None, Record::Pending) => {
@@ -101,6 +118,29 @@ impl Round {
                 owner.escape_debug()
             )),
             (Some(_), _) => {}
+        }
+        Ok(())
+    }
+
+    /// The connection is closed at once, because it would delay `DROP DATABASE` and `ALTER DATABASE ... RENAME`.
+    async fn provide_contents(&mut self, layout: &Layout, owner: &Role, found: &Found) -> Result<(), Error> {
+        let exists = found.owner.is_some() || expected_record(found) == Record::Pending;
+        if !exists || found.is_closed {
+            return Ok(());
+        }
+
+        let mut session = layout.session().in_database(&owner.database);
+        contents::create_extensions(&mut session, owner).await?;
+        // Another owner of the database is reported first.
+        if found.owner.as_ref() == Some(&owner.database) {
+            // A full server or a concurrent DROP is no difference from the declaration, and the next round repeats this.
+            match contents::find_unusable_tables(&mut session, owner).await {
+                Ok(Some(message)) => self.report(message),
+                Ok(None) => {}
+                Err(error) => {
+                    log_line(format_args!("cannot inspect the database {}: {error}", owner.database))
+                }
+            }
         }
         Ok(())
     }

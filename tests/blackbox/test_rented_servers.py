@@ -55,10 +55,6 @@ REQUESTS = """while [ ! -e stop ]; do
 done"""
 
 
-def for_debian_12(file):
-    return file.replace("version = 17", "version = 15")
-
-
 def save(file):
     return f"printf %s {shlex.quote(file)} > site.toml\n"
 
@@ -79,12 +75,12 @@ def restore_to_now():
     return commands.replace("musterctl", "command musterctl --yes")
 
 
-def test_the_page_has_eight_commands_and_three_for_backups_and_forty_lines_of_a_valid_file():
+def test_the_page_has_six_commands_and_three_for_backups_and_25_lines_of_a_valid_file():
     commands = [*(FORM + SETTINGS + APPLY).splitlines(), SHOW, *(line for line in SHOWN if line.startswith("$"))]
-    assert len(commands) <= 8
+    assert len(commands) <= 6
     assert len((ENABLE + RESTORE + FINISH).splitlines()) == 3
     assert not re.search(r";|&&|\|\|", "".join(commands))
-    assert len(FILE.splitlines()) <= 40
+    assert len(FILE.splitlines()) <= 25
     assert (REPOSITORY / "deploy/examples/container-site.toml").read_text().split("\n", 1)[1] == FILE
     with Cluster(nodes=1) as cluster:
         cluster.run("service", "validate", "-f", "-", input=FILE)
@@ -92,8 +88,7 @@ def test_the_page_has_eight_commands_and_three_for_backups_and_forty_lines_of_a_
 
 def test_the_site_gets_a_certificate_and_reaches_its_database_also_after_a_restore():
     program = f"[service.task.exec]\ncommand = {json.dumps(['/usr/bin/python3', '-c', STAND_IN])}\n"
-    file = re.sub(r"\[service.task.container]\nimage.*\nports.*\n", lambda _: program, for_debian_12(FILE))
-    file = file.replace("10.74.20.0", "10.0.0.0").replace("host.muster.internal", "127.0.0.1")
+    file = re.sub(r"\[service.task.container]\nimage.*\nports.*\n", lambda _: program, FILE)
     programs = ["/usr/lib/postgresql/15/bin/postgres", "/usr/bin/python3", "pgbackrest", "restic"]
     with PackageHosts(3, programs) as cluster, Ca(cluster, cluster.nodes[0]) as ca, S3Store.of(cluster) as store:
 
@@ -101,13 +96,13 @@ def test_the_site_gets_a_certificate_and_reaches_its_database_also_after_a_resto
             return fetch(cluster, host.ip, "www.example.com", tls=ca.tls).body
 
         first = cluster.nodes[0]
-        settings = re.sub("(?=musterctl secret create db-password)", "tee password | ", TYPED_SETTINGS)
-        first.shell(settings + save(file) + APPLY)
+        first.shell(TYPED_SETTINGS + save(file) + APPLY)
         wait_for(lambda: all(role(host) == b"site\n" for host in cluster.nodes), "all servers to serve the site")
         wait_for(lambda: is_ready(first.shell(SHOW)), "the database to be ready for a failover")
 
         def sql(statement):
-            return first.shell(f"PGPASSWORD=$(cat password) psql -XAtc '{statement}' -h 127.0.0.1 -p 15432 site site")
+            psql = f"/usr/lib/postgresql/15/bin/psql -XAtc '{statement}' $DATABASE_URL"
+            return first.shell(f"musterctl service exec site -- sh -c {shlex.quote(psql)}")
 
         sql("CREATE TABLE categories AS SELECT 1")
         first.shell(enable(store, store.ca_file))
@@ -291,13 +286,13 @@ def test_the_page_leads_to_a_site_that_survives_a_power_cut_a_reboot_and_its_los
     monkeypatch.setenv("HOSTS_SUITE", suite)
     monkeypatch.setenv("HOSTS_ENGINE", "1")
     package, image = build_package(tmp_path), build_image(tmp_path)
-    file, docker = (for_debian_12(FILE), "docker.io") if suite == "bookworm" else (FILE, "docker.io docker-cli")
+    docker = "docker.io" if suite == "bookworm" else "docker.io docker-cli"
     with debian_hosts([*SERVERS, CLIENT], f"{MIRRORED} {docker} ufw") as operator, contextlib.ExitStack() as stack:
         rent_servers(operator, package)
         follow(FORM)
         stack.enter_context(certificate_authority(tmp_path))
         import_image(image)
-        follow(TYPED_SETTINGS + save(file) + APPLY)
+        follow(TYPED_SETTINGS + save(FILE) + APPLY)
         wait_until_whole()
         categories(options="""-d '{"title": "before"}'""")
         assert_only_the_site_is_public()

@@ -228,9 +228,14 @@ class World:
         task = {"exec": self.exec("role", SLEEP), "role": {"data": f"{data}-role", **commands}}
         self.service("role", "refused", task, mode="promotable", count=1)
         # Their users do not own the parent of the data directories.
-        for engine, port in {"redis": 6390, "mariadb": 3310}.items():
+        for engine, port in {"redis": 6390, "valkey": 6391, "mariadb": 3310}.items():
             keys = {"password": self.secret(engine, delivered=False), "data": f"{data}-{engine}", "port": port}
+            keys |= {"user": "redis"} if engine == "valkey" else {}
             self.service(engine, "Permission denied", {engine: keys}, mode="promotable", count=1)
+        tls = {"authority": self.secret("authority", delivered=False)}
+        keys = {"bin": self.program("postgres"), "data": f"{data}-tls", "port": 5441, "tls": tls}
+        keys |= {"password": self.secret("tls-replication", delivered=False)}
+        self.service("tls", "is not a key for TLS", {"postgres": keys}, mode="promotable", count=1)
         postgres = {
             "bin": self.program("postgres"),
             "data": f"{data}-postgres",

@@ -29,6 +29,8 @@ LISTED: list[Listed] = [
     Listed(_SCHEMAS, "*.DatabaseEntry.required[password]: true -> absent", _DERIVED),
     Listed(_SCHEMAS, "*.PostgresEntry.required[data]: true -> absent", _DERIVED),
     Listed(_SCHEMAS, "*.PostgresEntry.required[password]: true -> absent", _DERIVED),
+    Listed(_SCHEMAS, "*.PostgresEntry.properties.tls.*", "The key also takes a Boolean. Muster still prints a table."),
+    Listed(_SCHEMAS, "*.TlsEntry.required[*]: true -> absent", "The new key authority replaces both files."),
     Listed(_SCHEMAS, "*.TaskEntry.required[name]: true -> absent", _DERIVED),
     Listed(
         _SCHEMAS,

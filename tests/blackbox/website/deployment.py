@@ -9,10 +9,11 @@ import subprocess
 import tomllib
 from typing import Any
 
+from cluster import run
 from hosts import VIRTUAL_IP
 from postgres_disks import BIN
 from routes import Authority
-from support import REPOSITORY, wait_for
+from support import RELEASES, REPOSITORY, wait_for
 from website.servers import Server, Servers
 from website.software import SOURCE, VENV, Version
 
@@ -21,21 +22,52 @@ APPLICATION = ("web", "worker")
 DATABASES = ("db", "redis")
 # Seconds for a deployment or a recovery. Wagtail's first migration is the longest step.
 LIMIT = 170
+_GUIDE = "docs/how-to/deploy-an-application.md"
+# The secrets of the database's two login roles.
+_PASSWORDS = {"site": "db-site-password", "site_alt": "db-site-alt-password"}
+_LONG_NAMES = {
+    "db-password-alt": _PASSWORDS["site_alt"],
+    "db-password": _PASSWORDS["site"],
+    "/var/lib/postgresql/site": "/var/lib/postgresql/db",
+}
 # The names in deploy/examples/pgbouncer.toml, and their replacements.
-_POOL_NAMES = {"orders-app": "db-password", "orders-gate": "gate-password", "orders-pool": "pool", "orders": "site"}
+_POOL_NAMES = {"orders-app": _PASSWORDS["site"], "orders-gate": "gate-key", "orders-pool": "pool", "orders": "site"}
 _PGBACKREST = "pgbackrest --config=/srv/pgbackrest.conf --stanza=db"
 # The releases that have no release commands, automatic ports, alternate passwords or dumps.
 _OLD_VERSIONS = ("0.3.0", "0.4.0")
 
 
-def _guide_services() -> dict[str, Any]:
+def _files(page: str) -> list[str]:
+    return re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
+
+
+def _by_name(*files: str) -> dict[str, Any]:
+    return {each["name"]: each for file in files for each in tomllib.loads(file)["service"]}
+
+
+def _short_services() -> dict[str, Any]:
+    """Returns the databases of the guide's file, and the services of its section for processes."""
+    services = _by_name(*_files((REPOSITORY / _GUIDE).read_text()))
+    services["db"]["task"][0]["name"] = "server"
+    for name in APPLICATION:
+        services[name]["task"][0]["exec"]["env_file"] = "/srv/site.env"
+    return services
+
+
+def _long_services() -> dict[str, Any]:
+    """Returns the services of the last guide without short forms, with the names that those derive."""
+    file = _files(run("git", "-C", REPOSITORY, "show", f"{RELEASES['0.5.0']}:{_GUIDE}").stdout)[0]
+    for old, new in _LONG_NAMES.items():
+        file = file.replace(old, new)
+    return _by_name(file)
+
+
+def _guide_services(is_short: bool) -> dict[str, Any]:
     """Returns the services of the guide, with a certificate, an archive and an address.
 
     Set no timeout or threshold here: the benchmark measures the defaults.
     """
-    page = (REPOSITORY / "docs/how-to/deploy-an-application.md").read_text()
-    file = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)[0].replace("/usr/lib/muster/roles", "/srv/deploy")
-    services = {each["name"]: each for each in tomllib.loads(file)["service"]}
+    services = _short_services() if is_short else _long_services()
     services["web"]["port"][0] |= {"host": HOST, "certificate": {"secret": "certificate"}}
     services["db"]["task"][0]["postgres"] |= {
         "archive_command": f"{_PGBACKREST} archive-push %p",
@@ -65,27 +97,39 @@ class Deployment:
     def __init__(self, servers: Servers, pooled: bool) -> None:
         self.servers = servers
         self.authority = Authority()
-        self._services = _guide_services()
+        self._services: dict[str, Any] = {}
+        self._pooled = pooled
         self._variables = ["DJANGO_SETTINGS_MODULE=blog.settings", f"SECRET_KEY={secrets.token_hex()}"]
         self._variables.append(f"PGPORT={6432 if pooled else 15432}")
         self._password = secrets.token_hex()
+        self._role = "site"
         # The source of the newest release.
         self.release = servers.dir / "releases/1/blog"
-        if pooled:
-            example = (REPOSITORY / "deploy/examples/pgbouncer.toml").read_text()
-            for old, new in _POOL_NAMES.items():
-                example = example.replace(old, new)
-            database, self._services["pool"] = tomllib.loads(example)["service"]
-            self._services["db"]["task"].append(database["task"][-1])
+
+    def _add_pooler(self, is_short: bool) -> None:
+        example = (REPOSITORY / "deploy/examples/pgbouncer.toml").read_text()
+        for old, new in _POOL_NAMES.items():
+            example = example.replace(old, new)
+        database, self._services["pool"] = tomllib.loads(example)["service"]
+        self._services["db"]["task"].append(database["task"][-1])
+        if is_short:
+            url = {"secret": _PASSWORDS["site"], "format": "postgresql://site:{}@127.0.0.1:6432/site"}
+            for name in APPLICATION:
+                self._services[name]["task"][0]["exec"]["env"]["DATABASE_URL"] = url
 
     def install(self, version: Version) -> None:
         """Starts all services, without the keys that the installed version lacks."""
+        is_short = version.deploy == REPOSITORY / "deploy"
+        self._services = _guide_services(is_short)
+        if self._pooled:
+            self._add_pooler(is_short)
         declares_databases = version.name != "0.3.0"
         if version.name in _OLD_VERSIONS:
             _remove_new_keys(self._services)
-        names = ("db-replication", "db-password-alt", "redis-password", "gate-password")
+        names = ["gate-key"] if is_short else ["gate-key", "db-replication", _PASSWORDS["site_alt"], "redis-password"]
         values = {name: secrets.token_hex() for name in names}
-        values |= {"db-password": self._password, "certificate": self.authority.issue(HOST)}
+        # The script that creates the content needs this password.
+        values |= {_PASSWORDS["site"]: self._password, "certificate": self.authority.issue(HOST)}
         for name, value in values.items():
             self.servers.ctl("secret", "create", name, input=value)
         (self.servers.dir / "site.env").write_text("".join(f"{line}\n" for line in self._variables))
@@ -134,15 +178,17 @@ class Deployment:
     def rotate_password(self) -> bool:
         """Rotates the database's password as the version's manual says. Returns whether the last command succeeded."""
         if "migrate" in self._services:
-            arguments = ["db-password", "--restart"]
+            arguments = [_PASSWORDS["site"], "--restart"]
         else:
-            logins = [("site", "db-password"), ("site_alt", "db-password-alt")]
-            variables = [self._services[name]["task"][0]["exec"]["env"] for name in APPLICATION]
-            (_, old), (user, new) = sorted(logins, key=lambda login: login[0] != variables[0]["PGUSER"])
-            for each in variables:
-                each |= {"PGUSER": user, "PGPASSWORD": {"secret": new}}
+            old, self._role = self._role, next(role for role in _PASSWORDS if role != self._role)
+            for name in APPLICATION:
+                variables = self._services[name]["task"][0]["exec"]["env"]
+                if "DATABASE_URL" in variables:
+                    variables["DATABASE_URL"] = {"url": f"db/{self._role}"}
+                else:
+                    variables |= {"PGUSER": self._role, "PGPASSWORD": {"secret": _PASSWORDS[self._role]}}
             self.apply(*APPLICATION)
-            arguments = [old]
+            arguments = [_PASSWORDS[old]]
         return self.operate("secret", "set", *arguments, input=secrets.token_hex(), check=False).returncode == 0
 
     def _python(self, *arguments: str, variables: tuple[str, ...] = ()) -> None:
@@ -153,7 +199,7 @@ class Deployment:
 
     def sql(self, statement: str, database: str = "site") -> list[str]:
         """Returns the rows of a statement on the primary."""
-        options = ["-XAtq", "--host=/var/lib/postgresql/site.muster", "--command", statement, database]
+        options = ["-XAtq", "--host=/var/lib/postgresql/db.muster", "--command", statement, database]
         return self.primary("db").as_postgres(BIN / "psql", *options).splitlines()
 
     def service(self, name: str) -> Any:

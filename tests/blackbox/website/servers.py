@@ -16,8 +16,8 @@ from website.software import VENV, Version
 BOOT_TIME = 10
 
 _ARCHIVE = """[db]
-pg1-path=/var/lib/postgresql/site
-pg1-socket-path=/var/lib/postgresql/site.muster
+pg1-path=/var/lib/postgresql/db
+pg1-socket-path=/var/lib/postgresql/db.muster
 [global]
 repo1-path=/srv/archive
 repo1-retention-full=2
@@ -50,6 +50,7 @@ class Server(Machine):
             f"mount --bind {self.dir}/redis /var/lib/redis",
             f"mount --bind {self.disk}/postgres /var/lib/postgresql",
             f"mount --bind {self.cluster.dir} /srv",
+            f"mount -t overlay -o lowerdir={self.cluster.dir}/lib:/usr/lib none /usr/lib",
             "mount --make-rshared /",
         ]
 
@@ -87,6 +88,8 @@ class Servers(Site):
 
     def _create_network(self) -> None:
         super()._create_network()
+        (self.dir / "lib/muster").mkdir(parents=True)
+        (self.dir / "lib/muster/roles").symlink_to(self.dir / "deploy")
         (self.dir / "venv").symlink_to(VENV)
         run("install", "-d", "-o", "postgres", self.dir / "archive")
         self._configure_archive(_ARCHIVE)

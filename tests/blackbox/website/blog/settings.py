@@ -1,6 +1,7 @@
 """Production settings behind an HTTPS proxy. All timeouts and connection settings are the defaults."""
 
 import os
+from urllib.parse import urlsplit
 
 SECRET_KEY = os.environ["SECRET_KEY"]
 ALLOWED_HOSTS = ["site.test", "127.0.0.1"]
@@ -36,10 +37,20 @@ MIDDLEWARE = [
 ]
 TEMPLATES = [{"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True}]
 
-# libpq reads the port and the login from PGPORT, PGUSER and PGPASSWORD.
-DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "NAME": "site"}}
+# Releases up to 0.5.0 provide no URLs. libpq then reads the port and the login from PGPORT, PGUSER and PGPASSWORD.
+_URL = urlsplit(os.environ.get("DATABASE_URL", "postgresql://127.0.0.1/site"))
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.postgresql",
+        "HOST": _URL.hostname,
+        "PORT": _URL.port or "",
+        "NAME": _URL.path[1:],
+        "USER": _URL.username or "",
+        "PASSWORD": _URL.password or "",
+    }
+}
 CACHES = {"default": {"BACKEND": "django.core.cache.backends.filebased.FileBasedCache", "LOCATION": "/run/site"}}
-CELERY_BROKER_URL = f"redis://:{os.environ.get('REDIS_PASSWORD', '')}@127.0.0.1:16379/0"
+CELERY_BROKER_URL = os.environ.get("REDIS_URL") or f"redis://:{os.environ.get('REDIS_PASSWORD', '')}@127.0.0.1:16379/0"
 
 LOGGING = {
     "version": 1,

@@ -18,9 +18,10 @@ def grow_from_one_host(step: Step) -> float:
     text = f'[[service]]\nname = "{NAME}"\nplacement.require = ["{LABEL} == yes"]\ntask = [{{ {task} }}]\n'
 
     def sql(statement: str) -> bool:
-        primary = world.replication(world.status(), NAME).get("primary")
+        replication = world.replication(world.status(), NAME)
+        primaries = [each["instance"] for each in replication.get("instances", []) if each["role"] == "primary"]
         psql = [PSQL, "-Xq", "postgres", "--command", statement]
-        return bool(primary) and world.operate("service", "exec", NAME, "--node", primary, "--", *psql)
+        return any(world.operate("service", "exec", primary, "--", *psql) for primary in primaries)
 
     def is_redundant() -> bool:
         replication = world.replication(world.status(), NAME)
@@ -34,14 +35,14 @@ def grow_from_one_host(step: Step) -> float:
         for machine in world.site.nodes:
             world.operate("node", "label", machine.name, f"{LABEL}=no")
 
-    world.operate("node", "label", step.pick(world.site.nodes).name, f"{LABEL}=yes")
+    world.operate("node", "label", step.pick(list(world.site.nodes)).name, f"{LABEL}=yes")
     assert world.operate("service", "apply", "-f", write_file(world, "short.toml", text)), f"{NAME} does not start"
     assert sql("CREATE TABLE first_write AS SELECT 1"), f"{NAME} accepts no write"
     for machine in world.site.nodes:
         world.operate("node", "label", machine.name, f"{LABEL}=yes")
 
     time.sleep(step.random.uniform(0, 4))
-    victim = step.pick(world.site.nodes)
+    victim = step.pick(list(world.site.nodes))
     step.tell(f"{victim.name} loses its power")
     victim.kill()
     step.round.finishers.append(finish)

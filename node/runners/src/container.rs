@@ -2,6 +2,7 @@
 //! kernel kills it when the lease expires, whatever happens to the engine, the guard or this process (decision 32).
 
 pub mod bind_mount;
+mod bridges;
 mod group;
 mod idle;
 mod init_system;
@@ -311,6 +312,9 @@ async fn start(
         running::remove_ended(&engine, &id).await;
     }
     started?;
+    if engine.kind == Kind::Podman {
+        bridges::keep_addresses();
+    }
     Ok(StartedContainer { engine, id, description, output, status, place })
 }
 

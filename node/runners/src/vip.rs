@@ -14,6 +14,7 @@ mod link;
 mod orders;
 mod unannounced;
 
+pub(crate) use device::set_mac_address;
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;

@@ -38,10 +38,6 @@ const CONNECTION_TIME: Duration = Duration::from_secs(3);
 /// Parts of an engine's errors, in lower case, that show a slow host or a fault of the probe itself.
 const INCONCLUSIVE: [&str; 7] =
     ["deadline exceeded", "timed out", "timeout", "no such image", "image not known", IMAGE, idle::PROGRAM];
-/// The default bridge of Podman.
-const PODMAN_BRIDGE: &str = "/sys/class/net/podman0";
-/// The value of `addr_assign_type` for a MAC address that a program has set.
-const FIXED_ADDRESS: &str = "3";
 
 /// A part of the work of an engine. Each needs the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -143,7 +139,7 @@ async fn remove_containers(engine: &Engine) -> Result<(), EngineError> {
 
 async fn probe(request: &Request, namespace: &Namespace) -> Answer {
     let engine = Engine::find(request.engine.into()).await?;
-    if request.last > Step::Start && engine.kind == Kind::Podman && has_unstable_bridge() {
+    if request.last > Step::Start && engine.kind == Kind::Podman && super::bridges::is_default_unstable() {
         return Err(Unknown::Untested(
             "a further container could change the MAC address of podman0".to_owned(),
         ));
@@ -151,14 +147,6 @@ async fn probe(request: &Request, namespace: &Namespace) -> Answer {
     let answer = task_clock::timeout(TIME_LIMIT, test(&engine, request, namespace)).await;
     running::remove_ended(&engine, NAME).await;
     answer.unwrap_or(Err(Unknown::TimedOut))
-}
-
-/// Unless udev or Podman has set its MAC address, a bridge takes the lowest one of its ports. A change would interrupt the
-/// connections of the containers that are running.
-fn has_unstable_bridge() -> bool {
-    let bridge = Path::new(PODMAN_BRIDGE);
-    std::fs::read_to_string(bridge.join("addr_assign_type")).is_ok_and(|kind| kind.trim() != FIXED_ADDRESS)
-        && std::fs::read_dir(bridge.join("brif")).is_ok_and(|mut ports| ports.next().is_some())
 }
 
 /// A healthy host starts one container. After a refusal, simpler ones show which step is at fault.

@@ -45,6 +45,7 @@ pub(super) const IPV6: u8 = 10;
 const NO_QUESTIONS: u8 = 2;
 const REMOTE: u16 = 1;
 const LOCAL: u16 = 2;
+const MAC_ADDRESS: u16 = 1;
 /// The header and the error number.
 const ANSWER_BYTES: usize = 20;
 
@@ -102,6 +103,12 @@ impl Device {
     fn change_address(&self, request: u16) -> io::Result<()> {
         Kernel::open()?.ask(request, 0, &address_message(self.address, self.index))
     }
+}
+
+/// Sets the MAC address of the interface with this index.
+pub(crate) fn set_mac_address(interface: u32, address: &[u8]) -> io::Result<()> {
+    let message = [&[0; 4][..], &interface.to_ne_bytes(), &[0; 8], &attribute(MAC_ADDRESS, address)];
+    Kernel::open()?.ask(NEW_LINK, 0, &message.concat())
 }
 
 /// Adds the route to the subnet given by `prefix_length` through the interface with this index, unless it exists.

@@ -141,7 +141,8 @@ impl Running {
                 missing.extend(blocked_stop(status, name));
             }
             missing.extend(own);
-            let is_given_up = service.state() == ServiceState::Crashing
+            let is_given_up = rollout::awaited_release(service).is_none()
+                && service.state() == ServiceState::Crashing
                 && service.instances.iter().all(|i| i.node.is_empty());
             let stuck = is_given_up
                 .then_some(service)
@@ -267,7 +268,8 @@ fn keeps_crashing(
     now: Instant,
 ) -> bool {
     let looping = || service.instances.iter().filter(|instance| instance.crash_loop);
-    if looping().next().is_none() {
+    // A version that waits for another service may fix the crashes of the previous one.
+    if looping().next().is_none() || rollout::awaited_release(service).is_some() {
         looping_since.remove(&service.name);
         return false;
     }

@@ -300,6 +300,11 @@ fn a_crash_loop_is_no_success_and_ends_the_wait_if_it_lasts() {
     let later = now + CRASHING_FOR;
     assert_eq!(waits_for(running.evaluate(&up, later)), ["web/0 on n1 to stay up after its crashes"]);
     assert_eq!(waits_for(running.evaluate(&down, later)), ["service web is crashing: it exited"]);
+
+    let mut following = down;
+    let release = pb::ReleaseStatus { awaited_updates: vec!["api".to_owned()], ..Default::default() };
+    following.services[0].release = Some(release);
+    assert_eq!(waits_for(running.evaluate(&following, later)), ["the update of api"]);
 }
 
 #[test]

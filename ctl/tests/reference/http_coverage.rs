@@ -34,6 +34,7 @@ pub const COMMANDS_WITHOUT_ROUTE: &[(&str, &str)] = &[
     ("cert export", "It converts a local context file."),
     ("top", "It draws on a terminal. Use `GET /v1/watch`."),
     ("ui", "It starts a local server."),
+    ("image push", "It runs the local container engine and ssh."),
     ("setup", "It runs the local ssh."),
     ("relay", "It is the remote end of an `ssh://` endpoint."),
     ("completion", "It needs no cluster."),
@@ -45,6 +46,8 @@ pub const COMMANDS_WITHOUT_ROUTE: &[(&str, &str)] = &[
 pub const FLAGS_WITHOUT_PARAMETER: &[(&str, &str, &str)] = &[
     ("audit", "follow", "Poll with `since` set to the last revision."),
     ("drain", "reboot", "A host requests its own turn when it reboots."),
+    ("service apply", "env-file", "It names a local file."),
+    ("service plan", "env-file", "It names a local file."),
     ("service plan", "fail-on-drift", "It sets the exit status. Read `drift` in the plan."),
     ("service remove", "file", "It names a local file."),
     ("service restore", "kit", "It names a local file."),

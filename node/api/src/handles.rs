@@ -37,6 +37,8 @@ pub struct Handles {
     pub data_dir: PathBuf,
     /// The dashboards that this agent knows, its own first.
     pub dashboard_urls: Arc<[String]>,
+    /// `balancer.listen` of this host.
+    pub balancer_addresses: Arc<[std::net::IpAddr]>,
     /// State, events and entries as they are applied.
     pub published: Published,
     /// Whether this node, while it is outside Raft, follows an agent that is in contact with the cluster.

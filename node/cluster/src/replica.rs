@@ -359,6 +359,7 @@ mod tests {
             restarts: 0,
             message: None,
             restarted_for: None,
+            updated: Revision(0),
         });
         let proposal =
             Proposal { stamp: Timestamp(0), request: RequestId::default(), actor: "".into(), command };

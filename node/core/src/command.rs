@@ -531,6 +531,8 @@ pub struct Observation {
     pub message: Option<String>,
     /// The cause of the last restart. Effective from [`crate::state::features::LEVEL_5_HOST_PROBES`] on.
     pub restarted_for: Option<String>,
+    /// The [update](crate::state::slot::Placement::updated) whose tasks the host has stopped; 0 if there is none.
+    pub updated: Revision,
 }
 
 /// A join token's terms. The token itself is never stored.

@@ -13,7 +13,7 @@ mod order;
 mod step;
 mod task;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::spec::{OnTaskFailure, Restart, ServiceSpec};
@@ -114,6 +114,8 @@ pub struct Instance {
     begun: BTreeMap<usize, Duration>,
     /// Status messages for tasks that are slow to start or exited early.
     notes: BTreeMap<usize, String>,
+    /// The tasks that still run a previous version, or depend on one that did. Each is removed when it has exited.
+    outdated: BTreeSet<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,6 +170,7 @@ impl Instance {
             reported: None,
             begun: BTreeMap::new(),
             notes: BTreeMap::new(),
+            outdated: BTreeSet::new(),
         }
     }
 
@@ -193,6 +196,42 @@ impl Instance {
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.tasks.iter().all(|t| t.is_stopped())
+    }
+
+    /// Restarts these tasks and those that depend on them, because `spec` has another version of them. That is no failure, and
+    /// their earlier failures are forgotten.
+    pub fn update(&mut self, changed: &BTreeSet<usize>, spec: &ServiceSpec) {
+        let order = Order::of(spec);
+        let is_affected = |task: &usize| {
+            changed.contains(task) || order.dependencies(*task).any(|it| changed.contains(&it))
+        };
+        self.outdated.extend((0..self.tasks.len()).filter(is_affected));
+        self.failures.retain(|failure| failure.is_total || failure.leaves || !is_affected(&failure.task));
+        self.restarts.retain(|(_, task)| !is_affected(task));
+        self.notes.retain(|task, _| !is_affected(task));
+        self.reported = None;
+        self.release_exited();
+    }
+
+    /// Begins the count of restarts again, for another version.
+    pub fn reset_restart_count(&mut self) {
+        self.restart_count = 0;
+    }
+
+    /// Whether a task has yet to stop for an update.
+    #[must_use]
+    pub fn has_outdated_tasks(&self) -> bool {
+        !self.outdated.is_empty()
+    }
+
+    /// Lets the outdated tasks that have exited start again, whatever their restart policy.
+    fn release_exited(&mut self) {
+        for task in self.outdated.clone() {
+            if self.tasks[task].is_stopped() {
+                self.tasks[task] = TaskState::Stopped;
+                self.outdated.remove(&task);
+            }
+        }
     }
 
     /// Records an event that occurred at `now`. `spec` is the service spec under which the instance was placed.
@@ -238,6 +277,7 @@ impl Instance {
             TaskEvent::Exited(task, exit) => self.exited(task, &exit, spec, now),
             TaskEvent::Reported(report) => self.reported = Some(report),
         }
+        self.release_exited();
     }
 
     fn change(&mut self, task: usize, to: impl FnOnce(TaskState) -> TaskState) {
@@ -286,7 +326,7 @@ impl Instance {
         self.notes.remove(&task);
         // A task that must not be restarted is only reported as unhealthy.
         let may_restart = spec.tasks.get(task).is_none_or(|task| task.restart != Restart::Never);
-        if !healthy && may_restart {
+        if !healthy && may_restart && !self.outdated.contains(&task) {
             let message = format!("task {} is unhealthy", task_name(spec, task));
             self.failed(task, true, message, spec, now);
         }
@@ -299,6 +339,9 @@ impl Instance {
             TaskState::Over { .. } => return,
             // A requested stop is not a failure. Any earlier failure is already recorded.
             TaskState::Stopped | TaskState::Stopping { .. } => {
+                return self.change(task, |_| TaskState::Stopped);
+            }
+            TaskState::Starting | TaskState::Running { .. } if self.outdated.contains(&task) => {
                 return self.change(task, |_| TaskState::Stopped);
             }
             TaskState::Starting | TaskState::Running { .. } => {}

@@ -43,6 +43,11 @@ pub enum ActionKind {
         /// The placement that stays.
         generation: Generation,
     },
+    /// Gives an exclusive placement the current version, by a restart of its changed tasks.
+    Update {
+        /// Identifies the placement.
+        generation: Generation,
+    },
 }
 
 /// The destination of a slot.

@@ -1,5 +1,6 @@
 //! Problems that an agent finds on its own host and reports to the cluster.
 
+pub mod images;
 pub mod kind;
 pub mod local_data;
 pub mod monitoring;

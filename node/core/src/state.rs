@@ -37,6 +37,7 @@ pub mod secret;
 pub mod service;
 pub mod session;
 pub mod slot;
+pub mod task_update;
 pub mod trial;
 pub mod trust;
 pub mod voting;

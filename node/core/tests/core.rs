@@ -68,6 +68,8 @@ mod short_files;
 mod site_addresses;
 #[path = "core/task_files.rs"]
 mod task_files;
+#[path = "core/task_updates.rs"]
+mod task_updates;
 #[path = "core/trials.rs"]
 mod trials;
 #[path = "core/trust.rs"]

@@ -10,6 +10,7 @@ mod inside;
 pub mod launcher;
 mod leftovers;
 mod limits;
+mod links;
 mod main_process;
 mod namespace;
 pub mod order;
@@ -243,6 +244,7 @@ async fn begin(
                 namespace: path,
                 is_nested: matches!(place, Place::Nested),
                 dns,
+                links: order.links.clone(),
                 volumes: Arc::clone(&volumes),
             }
         });

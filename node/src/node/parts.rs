@@ -120,6 +120,7 @@ impl Parts {
             name: name.into(),
             data_dir: self.directory.path().to_owned(),
             dashboard_urls: self.options.config.dashboard_urls().into(),
+            balancer_addresses: self.options.config.balancer.listen.as_slice().into(),
             published: self.published.clone(),
             is_in_touch: in_touch,
             followers,

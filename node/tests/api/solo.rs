@@ -226,8 +226,7 @@ impl Solo {
         let directory = tempfile::tempdir().unwrap();
         let (http_listener, http_address) = listening().await;
         let Member { id, name, .. } = member;
-        let live =
-            ReloadableCredentials::new(credentials(&member.authority, Subject::Node(id), id.0)).unwrap();
+        let live = node_credentials(&member);
         let (rejections, recorder) = (Rejections::default(), Recorder::default());
         let (history, lease_voter) = (History::open(&directory.path().join("history")), lease_voter(id));
         let (replica, published) = NodeReplica::new(lease_voter.clone(), history.clone());
@@ -244,6 +243,7 @@ impl Solo {
         let (healths, healths_receiver) = watch::channel(Healths::default());
         let handles = Handles {
             dashboard_urls: Arc::default(),
+            balancer_addresses: Arc::default(),
             authorizer: Authorizer::new(id, state.clone(), rejections.clone(), recorder.clone()),
             joins: JoinRate::default(),
             stalled: watch::channel(Default::default()).1,
@@ -447,4 +447,8 @@ impl Solo {
         tokio::time::timeout(PATIENCE, ended).await.expect("the servers end in time");
         self.handles.raft.shutdown().await;
     }
+}
+
+fn node_credentials(member: &Member) -> ReloadableCredentials {
+    ReloadableCredentials::new(credentials(&member.authority, Subject::Node(member.id), member.id.0)).unwrap()
 }

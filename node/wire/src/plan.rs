@@ -30,6 +30,7 @@ fn action_to_proto(action: &Action) -> v1::Action {
         }
         ActionKind::Abandon { generation } => Kind::Abandon(generation.0),
         ActionKind::Keep { generation } => Kind::Keep(generation.0),
+        ActionKind::Update { generation } => Kind::Update(generation.0),
     };
     v1::Action { slot: Some(slot_to_proto(&action.slot)), reason: action.reason.clone(), kind: Some(kind) }
 }
@@ -43,6 +44,7 @@ fn action_from_proto(action: v1::Action) -> Result<Action, DecodeError> {
             target: revoke.target.map(target_from_proto),
         },
         Kind::Abandon(generation) => ActionKind::Abandon { generation: Generation(generation) },
+        Kind::Update(generation) => ActionKind::Update { generation: Generation(generation) },
         Kind::Keep(generation) => ActionKind::Keep { generation: Generation(generation) },
     };
     Ok(Action { slot: slot_from_proto(action.slot, "action.slot")?, kind, reason: action.reason })

@@ -1,8 +1,10 @@
 //! Converts slots and the agents' reports on instances.
 
+use crate::promotion::same_variants;
 use muster_core::command::{Observation, StopCause, Stopped};
-use muster_core::id::{BootId, Generation, NodeId, SessionId, SlotId};
+use muster_core::id::{BootId, Generation, NodeId, Revision, SessionId, SlotId};
 use muster_core::state::slot::InstanceState;
+use muster_core::state::task_update::{TaskUpdate, UpdateStage};
 use muster_proto::v1;
 
 use crate::error::{DecodeError, known, required, service_name};
@@ -102,6 +104,7 @@ pub(crate) fn observation_to_proto(seen: &Observation) -> v1::Observe {
         restarts: seen.restarts,
         message: seen.message.clone(),
         restarted_for: seen.restarted_for.clone(),
+        updated: seen.updated.0,
     }
 }
 
@@ -114,5 +117,27 @@ pub(crate) fn observation_from_proto(seen: v1::Observe) -> Result<Observation, D
         restarts: seen.restarts,
         message: seen.message,
         restarted_for: seen.restarted_for,
+        updated: Revision(seen.updated),
     })
+}
+
+same_variants!(update_stage_to_proto, update_stage_from_proto, UpdateStage, TaskUpdateStage, Stopping Starting Finished);
+
+pub(crate) fn task_update_to_proto(update: &TaskUpdate) -> v1::StoredTaskUpdate {
+    v1::StoredTaskUpdate {
+        revision: update.revision.0,
+        tasks: update.tasks.iter().map(ToString::to_string).collect(),
+        stage: update_stage_to_proto(update.stage),
+        keeps_clients: update.keeps_clients,
+    }
+}
+
+pub(crate) fn task_update_from_proto(update: &v1::StoredTaskUpdate) -> Result<Box<TaskUpdate>, DecodeError> {
+    let tasks = update.tasks.iter().map(|name| crate::error::task_name(name, "placement.update.tasks"));
+    Ok(Box::new(TaskUpdate {
+        revision: Revision(update.revision),
+        tasks: tasks.collect::<Result<_, _>>()?,
+        stage: update_stage_from_proto(update.stage)?,
+        keeps_clients: update.keeps_clients,
+    }))
 }

@@ -221,6 +221,7 @@ fn commands() -> Vec<(&'static str, Vec<Command>)> {
         restarts: 1,
         message: Some("up".to_owned()),
         restarted_for: None,
+        updated: Revision(0),
     };
     let guard_boot = session.and_then(|id| state.sessions.get(&id)).map(|session| session.guard_boot);
     let generation = placement.generation;

@@ -133,6 +133,7 @@ impl Cluster {
             restarts: 0,
             message: None,
             restarted_for: None,
+            updated: Revision(0),
         }));
     }
 

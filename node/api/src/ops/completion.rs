@@ -1,6 +1,6 @@
 //! Completes the short forms in an `apply`, and creates the secrets that it declares as generated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_auth::api_error::ApiError;
@@ -39,8 +39,8 @@ impl Operations {
         let decoded: Result<Vec<ServiceSpec>, _> =
             messages.drain(..).map(muster_wire::spec_from_proto).collect();
         let mut specs = decoded.map_err(|error| ApiError::of_invalid_spec(&error))?;
-        let installed = muster_base::blocking::run(newest_postgres).await.ok().flatten();
-        let missing = state.complete(&mut specs, installed).map_err(ApiError::from)?;
+        let installed = muster_base::blocking::run(installed_postgres).await.unwrap_or_default();
+        let missing = state.complete(&mut specs, &installed).map_err(ApiError::from)?;
         *messages = specs.iter().map(muster_wire::spec_to_proto).collect();
         Ok(missing)
     }
@@ -86,11 +86,11 @@ fn generate(content: Generated) -> Result<String, String> {
     }
 }
 
-/// The newest major version of the PostgreSQL server packages on this host. A client package has a directory too.
-fn newest_postgres() -> Option<u32> {
-    let directories = std::fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
+/// The major versions of the PostgreSQL server packages on this host. A client package has a directory too.
+fn installed_postgres() -> BTreeSet<u32> {
+    let directories = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let servers = directories.filter(|directory| directory.path().join("bin/postgres").exists());
-    servers.filter_map(|directory| directory.file_name().to_str()?.parse().ok()).max()
+    servers.filter_map(|directory| directory.file_name().to_str()?.parse().ok()).collect()
 }
 
 /// The state in which the secrets that `apply` would generate already exist.

@@ -283,9 +283,10 @@ fn mark_as_kept(answer: &mut v1::PlanReply, slot: &SlotId, refusal: &Refusal) {
 fn moves(plan: &Plan) -> Vec<(SlotId, NodeId)> {
     let target = |kind: &ActionKind| match kind {
         ActionKind::Assign(target) | ActionKind::Revoke { target: Some(target), .. } => Some(target.node),
-        ActionKind::Revoke { target: None, .. } | ActionKind::Abandon { .. } | ActionKind::Keep { .. } => {
-            None
-        }
+        ActionKind::Revoke { target: None, .. }
+        | ActionKind::Abandon { .. }
+        | ActionKind::Keep { .. }
+        | ActionKind::Update { .. } => None,
     };
     plan.actions.iter().filter_map(|action| Some((action.slot.clone(), target(&action.kind)?))).collect()
 }

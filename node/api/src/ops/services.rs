@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use muster_core::command::{Command, NodeDescription, Proposal, RolloutDecision};
 use muster_core::id::{RequestId, Revision, ServiceName, SlotId, TaskName};
+use muster_core::problem::public_ports::port_warnings;
 use muster_core::refusal::Refusal;
 use muster_core::spec::selector::NODE_LABEL;
 use muster_core::spec::validate::{self, SpecError};
@@ -44,7 +45,8 @@ impl Operations {
         }
         let specs = specs(&self.state(), request.services)?;
         Box::pin(self.check_certificates(context, &specs)).await?;
-        let warnings = warnings(&self.state(), &specs);
+        let mut warnings = warnings(&self.state(), &specs);
+        warnings.extend(port_warnings(&self.state(), &specs, &self.handles.balancer_addresses));
         if !generated.is_empty() {
             // A refused file must leave no secrets behind.
             let state = completion::with_secrets(&self.state(), generated.clone());

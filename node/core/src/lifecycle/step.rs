@@ -87,8 +87,10 @@ impl Step<'_> {
 
     /// The needs of an instance that should run; empty once all tasks are running or have finished.
     fn run(&self) -> Vec<Need> {
-        let mut needs = Vec::new();
-        let mut is_held = vec![false; self.instance.tasks.len()];
+        let outdated = &self.instance.outdated;
+        let mut needs = self.stop(|task| outdated.contains(&task));
+        let mut is_held: Vec<bool> =
+            (0..self.instance.tasks.len()).map(|task| outdated.contains(&task)).collect();
         for failure in &self.instance.failures {
             let recovery = self.recover(failure);
             let is_due = recovery.is_empty();
@@ -108,7 +110,9 @@ impl Step<'_> {
     }
 
     fn may_start(&self, task: usize) -> bool {
-        self.order.dependencies(task).all(|other| self.is_up(other))
+        self.order
+            .dependencies(task)
+            .all(|other| self.is_up(other) && !self.instance.outdated.contains(&other))
     }
 
     /// Whether the tasks that depend on it may be started.

@@ -238,6 +238,8 @@ problem_kinds! {
     BACKUP_UNTESTED = "backup_untested": Host, Warning, None, Step("see 'musterctl backup status'");
     /// A WAL archive lacks a segment, and no base backup follows it.
     ARCHIVE_GAP = "archive_gap": Promotable, Warning, None, InMessage;
+    /// Some hosts lack an image that they cannot pull, such as one that was [pushed](drivers/container.md#images-without-a-registry) while they were down.
+    IMAGE_MISSING = "image_missing": Host, Warning, None, InMessage;
     /// The cluster has routes or backups, but nobody would learn of a [total outage](../how-to/monitoring.md#detect-a-total-outage).
     UNMONITORED = "unmonitored": Host, Advice, None, InMessage;
     /// A service has data that is not backed up. `backup = false` silences it.

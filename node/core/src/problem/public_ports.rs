@@ -1,4 +1,4 @@
-//! Finds the backends of routes and the databases that a host offers on a public address. The host cannot know whether a
+//! Finds the backends of routes, the databases and the targets of links that a host offers on a public address. The host cannot know whether a
 //! firewall protects them, so this is only advice.
 
 use std::collections::BTreeSet;
@@ -31,6 +31,44 @@ pub fn is_public(address: IpAddr) -> bool {
         }
         IpAddr::V6(v6) => matches!(v6.segments(), [0x2000..=0x3fff, ..]),
     }
+}
+
+/// Warns about the newly published ports of containers that the load balancer opens for the wrong clients. A port that a link
+/// uses is meant for other services, and any other for visitors.
+#[must_use]
+pub fn port_warnings(state: &State, specs: &[ServiceSpec], listen: &[IpAddr]) -> Vec<String> {
+    let linked = link_targets(specs);
+    let is_open = listen.iter().any(|address| address.is_unspecified() || is_public(*address));
+    let addresses: Vec<String> = listen.iter().map(ToString::to_string).collect();
+    let warning = |spec: &ServiceSpec| {
+        spec.containers().next()?;
+        let known = state.services.get(&spec.name);
+        let is_new =
+            |port: &u16| known.is_none_or(|known| known.spec.published_ports().all(|it| it != *port));
+        let mut new_ports = spec.published_ports().filter(is_new);
+        if is_open {
+            let port = new_ports.find(|port| linked.contains(port))?;
+            return Some(format!(
+                "service {}: port {port} is meant for the links of other containers, but everyone who reaches a host can \
+                 connect to it; unless a firewall closes it, {OF_BALANCER}, and to 127.0.0.1",
+                spec.name
+            ));
+        }
+        let port = new_ports.find(|port| !listen.is_empty() && !linked.contains(port))?;
+        Some(format!(
+            "service {}: port {port} is open only on private addresses ({} on this host), so visitors from the internet cannot \
+             reach it; for HTTP, give it a host name (host, in x-muster or in the port); otherwise add the public address to \
+             balancer.listen in each agent.toml, and let a firewall close the other published ports there",
+            spec.name,
+            addresses.join(", ")
+        ))
+    };
+    specs.iter().filter_map(warning).collect()
+}
+
+fn link_targets<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> BTreeSet<u16> {
+    let containers = specs.into_iter().flat_map(ServiceSpec::containers);
+    containers.flat_map(|it| &it.options.links).map(|link| link.to).collect()
 }
 
 /// The network of one host.
@@ -85,9 +123,12 @@ impl HostNetwork {
                 found.extend(exposure.map(|(address, remedy)| (&slot.service, port, address, remedy)));
             }
         }
-        for spec in state.services.values().map(|service| &service.spec).filter(|it| it.mode.is_promotable())
-        {
-            for port in spec.named_ports.iter().filter_map(|it| it.publish) {
+        let specs = || state.services.values().map(|service| &*service.spec);
+        let linked = link_targets(specs());
+        for spec in specs() {
+            for port in
+                spec.published_ports().filter(|port| spec.mode.is_promotable() || linked.contains(port))
+            {
                 found.extend(self.listens_at(port).map(|address| (&spec.name, port, address, OF_BALANCER)));
             }
         }

@@ -88,6 +88,8 @@ pub struct Settings {
     pub copy: CopySettings,
     /// The extensions of the declared databases that have any.
     pub extensions: BTreeMap<String, BTreeSet<String>>,
+    /// The owners of the declared databases whose owner has another name.
+    pub owners: BTreeMap<String, String>,
 }
 
 /// The role of an instance.

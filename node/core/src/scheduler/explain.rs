@@ -130,7 +130,7 @@ fn explain_with(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Explan
     let chosen = planned.map_or(on_its_way, |action| match action.kind {
         ActionKind::Assign(target) => Some(target.node),
         ActionKind::Revoke { target, .. } => target.map(|t| t.node),
-        ActionKind::Abandon { .. } | ActionKind::Keep { .. } => None,
+        ActionKind::Abandon { .. } | ActionKind::Keep { .. } | ActionKind::Update { .. } => None,
     });
     let reason = match (planned, placement) {
         (Some(action), _) => action.reason.clone(),

@@ -204,6 +204,7 @@ pub(super) fn of_action(state: &State, action: &Action) -> Item {
         ActionKind::Abandon { generation } => {
             (ItemAction::Stop, slot.and_then(|s| s.placement(generation)).map(|p| p.node), None)
         }
+        ActionKind::Update { .. } => (ItemAction::Restart, current, current),
         ActionKind::Keep { generation } => {
             (ItemAction::Keep, slot.and_then(|s| s.placement(generation)).map(|p| p.node), None)
         }

@@ -179,7 +179,8 @@ impl<'a> PlanContext<'a> {
             ActionKind::Assign(_) => before.placement(planned).is_some(),
             ActionKind::Revoke { generation, .. }
             | ActionKind::Abandon { generation }
-            | ActionKind::Keep { generation } => generation == planned,
+            | ActionKind::Keep { generation }
+            | ActionKind::Update { generation } => generation == planned,
         };
         if touches {
             return false;

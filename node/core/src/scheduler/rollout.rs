@@ -6,7 +6,7 @@ use super::fit::Fit;
 use super::moves::{ask, has_probed, relocate, restartable};
 use super::placement_query::{Choice, PlacementQuery, Purpose};
 use super::plan_context::PlanContext;
-use crate::id::{NodeId, SlotId};
+use crate::id::{NodeId, SlotId, TaskName};
 use crate::plan::{Action, ActionKind};
 use crate::spec::Mode;
 use crate::state::State;
@@ -67,10 +67,21 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
         if !has_probed(context, choice.target.node, service) {
             continue;
         }
-        if relocate(context, slot, from, &choice, RESTART_REASON) {
+        let stays = choice.target.node == from.node;
+        if (stays && update_tasks(context, slot, from))
+            || relocate(context, slot, from, &choice, RESTART_REASON)
+        {
             return;
         }
     }
+}
+
+/// Restarts only the changed tasks of an instance, if that is enough.
+fn update_tasks(context: &mut PlanContext<'_>, slot: &SlotId, placement: &Placement) -> bool {
+    let Some(tasks) = context.state.tasks_to_update(slot, placement) else { return false };
+    let names: Vec<&str> = tasks.iter().map(TaskName::as_str).collect();
+    let reason = format!("only these tasks restart: {}", names.join(", "));
+    context.step(slot, ActionKind::Update { generation: placement.generation }, reason)
 }
 
 /// Names a standby on which commits depend, and which a drain or maintenance keeps from its update. The primary must wait for it,

@@ -354,6 +354,7 @@ pub(super) fn reports_of(state: &State, slot: &SlotId, entry: &Slot) -> Vec<Comm
                     restarts,
                     message,
                     restarted_for,
+                    updated: p.updated(),
                 }))
             }
             // The rest of an update follows only if its release command succeeds.

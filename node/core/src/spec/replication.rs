@@ -251,7 +251,8 @@ impl TaskSpec {
         task.files.iter_mut().for_each(super::FileSpec::clear_live_settings);
         task.role.iter_mut().for_each(|role| (role.adopt, role.dump, role.load) = Default::default());
         if let Driver::Postgres(postgres) = &mut task.driver {
-            let has_extensions = !postgres.settings.extensions.is_empty();
+            let has_extensions =
+                !postgres.settings.extensions.is_empty() || !postgres.settings.owners.is_empty();
             (postgres.settings, postgres.adopt) = Default::default();
             // Only the presence of these keys counts, because a runner of an earlier release would ignore them.
             if has_extensions {

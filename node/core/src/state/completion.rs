@@ -25,15 +25,15 @@ pub enum Generated {
 }
 
 impl State {
-    /// Completes the specs of one `apply`. Returns the secrets that must be generated first. `installed` is the newest
-    /// version of PostgreSQL that is known to be installed.
+    /// Completes the specs of one `apply`. Returns the secrets that must be generated first. `installed` has the
+    /// versions of PostgreSQL on the host that has received them.
     ///
     /// # Errors
     /// [`Refusal::InvalidService`] if a value cannot be derived.
     pub fn complete(
         &self,
         specs: &mut [ServiceSpec],
-        installed: Option<u32>,
+        installed: &BTreeSet<u32>,
     ) -> Result<BTreeMap<SecretName, Generated>, Refusal> {
         for spec in &mut *specs {
             if let Some(service) = self.services.get(&spec.name) {
@@ -89,11 +89,16 @@ impl State {
         &self,
         spec: &mut ServiceSpec,
         taken: &BTreeSet<u16>,
-        installed: Option<u32>,
+        installed: &BTreeSet<u32>,
     ) -> Result<(), String> {
         if spec.omits(Omitted::Version) {
             let missing = "PostgreSQL is not installed on the host that has received the file; install it, or set postgres.version";
-            spec.set_postgres_version(installed.ok_or(missing)?);
+            spec.set_postgres_version(*installed.last().ok_or(missing)?);
+        }
+        let exists = self.services.get(&spec.name).is_some_and(|service| service.spec.mode.is_promotable());
+        // With `count` or `require`, the database may be meant for other hosts.
+        if !exists && spec.omits(Omitted::Count) && spec.placement.require.is_empty() {
+            check_version(spec, installed)?;
         }
 
         if spec.has_provisional_port() {
@@ -105,7 +110,6 @@ impl State {
         }
 
         // An existing database has inherited its count, and grows by itself.
-        let exists = self.services.get(&spec.name).is_some_and(|service| service.spec.mode.is_promotable());
         if spec.omits(Omitted::Count) && !exists {
             spec.set_count(derived_count(self.database_hosts(spec).count()));
         }
@@ -129,6 +133,17 @@ impl State {
         settings.hba.splice(position..=position, postgres.derived_hba(&addresses));
         settings.hba.retain(|line| line != DERIVED);
         settings
+    }
+}
+
+fn check_version(spec: &ServiceSpec, installed: &BTreeSet<u32>) -> Result<(), String> {
+    let version = spec.postgres().and_then(|postgres| postgres.programs.version);
+    match version.zip(installed.last()) {
+        Some((version, newest)) if !installed.contains(&version) => Err(format!(
+            "it needs PostgreSQL {version}, but the host that has received the file has {newest}; use that version, or run \
+             'musterctl setup' with --with postgresql-{version}"
+        )),
+        _ => Ok(()),
     }
 }
 

@@ -66,8 +66,9 @@ impl State {
         let postgres = spec.postgres().filter(|postgres| !postgres.databases.is_empty())?;
         if let Some(database) = postgres.database_without_hba() {
             return Some(format!(
-                "service {}: no line of hba admits the role {database} to its database; add the line \"auto\"",
-                spec.name
+                "service {}: no line of hba admits the role {} to its database; add the line \"auto\"",
+                spec.name,
+                postgres.settings.owner_of(database)
             ));
         }
 

@@ -2,14 +2,15 @@
 //!
 //! The API, DNS, the load balancer, file templates and autoscaling all use [`State::endpoints`], so they agree on readiness.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::State;
 use super::node::Node;
 use super::service::Service;
 use super::slot::{InstanceState, Phase, Placement};
-use crate::id::{Generation, ServiceName, SlotId};
+use super::{State, task_update};
+use crate::id::{Generation, ServiceName, SlotId, TaskName};
 use crate::promotion::{Activity, ReplicaSet};
 use crate::spec::port::AssignedPorts;
 use crate::spec::{Mode, PortSpec, ServedBy, ServiceSpec};
@@ -33,8 +34,10 @@ pub struct Endpoint<'a> {
     pub role: Option<ServedBy>,
     /// Whether it is ready, or why not.
     pub readiness: Readiness,
-    /// Whether it runs, only fails a health check, and is no database. It gets clients while no instance is ready.
+    /// Whether it runs, only fails a health check or updates some tasks, and is no database. It gets clients while no instance is ready.
     pub is_last_resort: bool,
+    /// The tasks that an update restarts, while the others keep their clients.
+    pub restarting: Option<&'a BTreeSet<TaskName>>,
 }
 
 /// Whether clients may be sent to an instance, or why not.
@@ -77,6 +80,18 @@ impl Endpoint<'_> {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.readiness == Readiness::Ready
+    }
+
+    /// The endpoint as the clients of one port see it. An update of other tasks does not affect them.
+    #[must_use]
+    pub fn for_port(&self, port: &PortSpec) -> Self {
+        let is_spared = self.restarting.is_some_and(|tasks| task_update::is_spared(port, self.ports, tasks));
+        if is_spared
+            && matches!(self.readiness, Readiness::Starting | Readiness::Leaving | Readiness::Unhealthy)
+        {
+            return Self { readiness: Readiness::Ready, is_last_resort: false, ..self.clone() };
+        }
+        self.clone()
     }
 
     /// Whether it is among the instances that serve this role. Without a role of its own, it serves the default one.
@@ -155,7 +170,9 @@ impl State {
                 (Readiness::Starting, InstanceState::Starting) => placement.observed.restarts > 0,
                 _ => false,
             };
-            let is_last_resort = fails_check && !service?.spec.mode.is_promotable();
+            let update =
+                placement.update.as_ref().filter(|it| it.keeps_clients && placement.phase == Phase::Active);
+            let is_last_resort = (fails_check || update.is_some()) && !service?.spec.mode.is_promotable();
             let (generation, assigned) = (placement.generation, &placement.ports);
             Some(Endpoint {
                 slot,
@@ -167,6 +184,7 @@ impl State {
                 role,
                 readiness,
                 is_last_resort,
+                restarting: update.map(|update| &update.tasks),
             })
         })
     }

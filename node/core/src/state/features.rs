@@ -223,6 +223,10 @@ pub const LEVEL_19_SHORT_FILES: u32 = 19;
 pub const LEVEL_19_SINGLE_COPIES: u32 = 19;
 /// A volume can be added to the existing ones of a service (VOLUMES.md V17).
 pub const LEVEL_19_ADDED_VOLUMES: u32 = 19;
+/// An update restarts only the changed containers of an exclusive instance.
+pub const LEVEL_19_TASK_UPDATES: u32 = 19;
+/// The key `links` of containers.
+pub const LEVEL_19_LINKS: u32 = 19;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not

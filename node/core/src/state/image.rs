@@ -20,6 +20,8 @@ use crate::id::{Revision, TaskName};
 use crate::spec::driver::container::{ContainerSpec, Engine, Pull};
 use crate::spec::{Driver, HostPath, ServiceSpec};
 
+/// The start of the names under which `musterctl` copies images to the hosts. No registry has them.
+pub const PUSHED_PREFIX: &str = "localhost/muster-pushed/";
 /// The maximum length of a tag in a registry.
 const MAX_TAG_BYTES: usize = 128;
 /// Before a colon, an engine reads these as the source of a local image, or as the start of an image ID.

@@ -94,7 +94,7 @@ impl Service {
     /// with.
     #[must_use]
     pub fn is_outdated(&self, placement: &Placement) -> bool {
-        self.job.is_none() && (placement.generation.0 < self.rollout.0 || self.runs_former(placement))
+        self.job.is_none() && (placement.started() < self.rollout || self.runs_former(placement))
     }
 
     /// Whether an instance runs other tasks than the current spec has.

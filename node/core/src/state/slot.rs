@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::crash_loop::Crashes;
+use super::task_update::TaskUpdate;
 use crate::id::{Generation, NodeId, Revision, SessionId};
 use crate::plan::Target;
 use crate::spec::port::AssignedPorts;
@@ -51,6 +52,8 @@ pub struct Placement {
     pub ports: AssignedPorts,
     /// An update has placed it beyond the service's count, and stops it when the other instances have been restarted.
     pub is_extra: bool,
+    /// The latest update that has restarted only some of its tasks.
+    pub update: Option<Box<TaskUpdate>>,
 }
 
 /// The desired state of a placement.
@@ -174,6 +177,18 @@ impl Slot {
 }
 
 impl Placement {
+    /// The revision of its latest [`TaskUpdate`]; 0 if it has had none.
+    #[must_use]
+    pub fn updated(&self) -> Revision {
+        self.update.as_ref().map_or(Revision(0), |update| update.revision)
+    }
+
+    /// The revision at which it got the version that it runs.
+    #[must_use]
+    pub fn started(&self) -> Revision {
+        self.updated().max(Revision(self.generation.0))
+    }
+
     /// Whether it runs and is healthy.
     #[must_use]
     pub fn is_running(&self) -> bool {

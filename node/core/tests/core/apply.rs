@@ -301,7 +301,16 @@ fn observe(world: &mut World, pick: usize, state: usize) {
             [state];
     let (node, generation) = (p.node, p.generation);
     let (message, restarted_for) = (None, None);
-    let seen = Observation { slot, node, generation, state, restarts: 0, message, restarted_for };
+    let seen = Observation {
+        slot,
+        node,
+        generation,
+        state,
+        restarts: 0,
+        message,
+        restarted_for,
+        updated: Revision(0),
+    };
     world.must(Command::Observe(seen));
 }
 
@@ -313,6 +322,7 @@ fn forged_plan(world: &mut World, s: usize, index: u64, n: usize, session: u64, 
         1 => ActionKind::Revoke { generation, target: Some(target) },
         2 => ActionKind::Revoke { generation, target: None },
         3 => ActionKind::Abandon { generation },
+        _ if generation.0.is_multiple_of(2) => ActionKind::Update { generation },
         _ => ActionKind::Keep { generation },
     };
     let action =
@@ -347,7 +357,16 @@ fn comes_to_rest(world: &mut World) {
             let (slot, p) = pick;
             let (node, generation, state) = (p.node, p.generation, InstanceState::Running);
             let (message, restarted_for) = (None, None);
-            let seen = Observation { slot, node, generation, state, restarts: 0, message, restarted_for };
+            let seen = Observation {
+                slot,
+                node,
+                generation,
+                state,
+                restarts: 0,
+                message,
+                restarted_for,
+                updated: Revision(0),
+            };
             world.must(Command::Observe(seen));
         } else {
             return;

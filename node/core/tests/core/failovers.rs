@@ -50,7 +50,16 @@ fn other_node(world: &World) -> NodeId {
 fn observe(world: &mut World, placement: &Placement, state: InstanceState) -> Outcome {
     let (node, generation) = (placement.node, placement.generation);
     let (message, restarted_for) = (None, None);
-    let seen = Observation { slot: db(), node, generation, state, restarts: 0, message, restarted_for };
+    let seen = Observation {
+        slot: db(),
+        node,
+        generation,
+        state,
+        restarts: 0,
+        message,
+        restarted_for,
+        updated: muster_core::id::Revision(0),
+    };
     world.must(Command::Observe(seen))
 }
 
@@ -156,6 +165,7 @@ fn a_failover_after_a_crash_ends_only_when_the_instance_stays_up() {
             restarts,
             message,
             restarted_for,
+            updated: muster_core::id::Revision(0),
         }));
     };
     let tick = |world: &mut World, after| {

@@ -163,7 +163,16 @@ fn new_command_fields_are_ignored_below_their_feature_level() {
         let (slot, generation, state) = (slot("web", 0), new.generation, InstanceState::Running);
         let (message, restarted_for) = (None, why.map(str::to_owned));
         let restarts = 1;
-        Command::Observe(Observation { slot, node, generation, state, restarts, message, restarted_for })
+        Command::Observe(Observation {
+            slot,
+            node,
+            generation,
+            state,
+            restarts,
+            message,
+            restarted_for,
+            updated: Revision(0),
+        })
     };
     assert!(log.means(seen(Some("it ended")), seen(None)));
 

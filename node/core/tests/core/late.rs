@@ -130,6 +130,7 @@ fn a_rollout_stops_nothing_while_another_instance_has_crashed() {
         restarts: 1,
         message: None,
         restarted_for: None,
+        updated: muster_core::id::Revision(0),
     }));
     assert_eq!(late.base, world.state.topology, "it touches nothing");
     world.put(spec("another", Mode::Exclusive)).reply.unwrap();

@@ -56,6 +56,7 @@ fn observation(world: &World, id: &SlotId, state: InstanceState) -> Command {
         restarts: 0,
         message: None,
         restarted_for: None,
+        updated: muster_core::id::Revision(0),
     })
 }
 

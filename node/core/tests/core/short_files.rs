@@ -33,7 +33,7 @@ fn read(text: &str) -> Result<Vec<ServiceSpec>, String> {
 /// Returns the complete specs, and the names of the secrets that were generated.
 fn apply(world: &mut World, text: &str, installed: u32) -> (Vec<ServiceSpec>, Vec<String>) {
     let mut specs = read(text).unwrap();
-    let generated = world.state.complete(&mut specs, Some(installed)).unwrap();
+    let generated = world.state.complete(&mut specs, &[15, installed].into()).unwrap();
     for secret in specs.iter().flat_map(ServiceSpec::secrets) {
         world
             .state
@@ -193,7 +193,7 @@ fn an_apply_warns_if_clients_could_not_log_in() {
     let warnings = |keys: &str, hba: &str| {
         let task = format!("postgres = {{ databases.site = {{}}, hba = [{hba}] }}");
         let mut specs = read(&format!("[[service]]\nname = 'db'\n{keys}\ntask = [{{ {task} }}]")).unwrap();
-        world.state.complete(&mut specs, None).unwrap();
+        world.state.complete(&mut specs, &[].into()).unwrap();
         world.state.access_warnings(&specs).join("\n")
     };
 
@@ -241,7 +241,7 @@ fn one_key_requires_tls_of_clients_and_generates_the_key_of_a_ca() {
         "postgres = { tls = true, databases.site.extensions = ['vector'] }",
     );
     let mut world = World::new(1, 1);
-    let generated = world.state.complete(&mut read(&file).unwrap(), Some(15)).unwrap();
+    let generated = world.state.complete(&mut read(&file).unwrap(), &[15].into()).unwrap();
     let keys = generated.iter().filter(|(_, content)| **content == Generated::PrivateKey);
     assert_eq!(keys.map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["db-tls"]);
 

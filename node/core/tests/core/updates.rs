@@ -65,6 +65,7 @@ pub fn observe(world: &mut World, index: u64, state: InstanceState) -> Outcome {
         restarts: 1,
         message: None,
         restarted_for,
+        updated: Revision(0),
     }))
 }
 

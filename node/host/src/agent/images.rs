@@ -279,6 +279,9 @@ impl Images {
                 Ok(found) => found,
                 Err(why) => return set(Image::Missing(why)),
             };
+        if let Some(pulled) = self.pulled.as_ref().filter(|_| is_there && known.image != Image::There) {
+            pulled.note_if_pushed(engine, requirement).await;
+        }
         if is_there && !requirement.is_stale(known) {
             return set(Image::There);
         }

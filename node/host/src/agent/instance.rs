@@ -9,6 +9,7 @@ mod role;
 mod steps;
 mod suspension;
 mod unhealthy;
+mod update;
 mod wanted;
 
 use std::net::IpAddr;
@@ -18,6 +19,7 @@ use muster_core::id::{BootId, Generation, NodeId, SessionId, SlotId, TaskName};
 use muster_core::lifecycle::{Report as Seen, TaskEvent, TaskState};
 use muster_core::promotion::{self, Activity};
 use muster_core::state::slot::InstanceState;
+use muster_core::state::task_update::UpdateStage;
 use muster_guard::protocol::{Event, ExitHow, TaskReport};
 use tokio::time::Instant;
 
@@ -323,10 +325,12 @@ impl Instance {
             }));
         }
         let restarted_for = life.restarted_for.clone();
+        let updated = self.confirmed_update()?;
+        let is_awaited = placed.update.is_some_and(|update| update.stage == UpdateStage::Stopping);
         let recorded = placed.recorded?;
         let recorded = Seen { state: recorded.state, restarts: recorded.restarts, message: recorded.message };
         let seen = self.seen()?;
-        if seen == *self.reported.as_ref().unwrap_or(&recorded) {
+        if self.reported.as_ref().or((!is_awaited).then_some(&recorded)) == Some(&seen) {
             return None;
         }
         self.reported = Some(seen.clone());
@@ -338,6 +342,7 @@ impl Instance {
             restarts: seen.restarts,
             message: seen.message,
             restarted_for,
+            updated,
         }))
     }
 

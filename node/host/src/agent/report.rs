@@ -204,6 +204,7 @@ mod tests {
             restarts,
             message: None,
             restarted_for: None,
+            updated: muster_core::id::Revision(0),
         })
     }
 

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::under_guard::environment;
 use super::{Cause, SecretValues, StartOrder, mount};
 use muster_runners::container::bind_mount::TemporaryBindMount;
-use muster_runners::container::order::{ClusterDns, NETWORK_LABEL, Order, TASK_LABEL};
+use muster_runners::container::order::{ClusterDns, Link, NETWORK_LABEL, Order, TASK_LABEL};
 use muster_runners::container::release::{self, Release};
 use network::NetworkMode;
 
@@ -70,6 +70,7 @@ pub(super) fn work(
         pid_namespace: container.options.pid_namespace,
         group: network::group(container, order, &network_mode, addresses),
         dns: dns.filter(|_| network::has_resolver(container, &order.service)).cloned(),
+        links: links(container, secrets),
     };
     let clean_up = clean_up(&runner_input, order, muster).map_err(|error| Cause::Guard(error.to_string()))?;
     let runner_input = runner_input.variables().map_err(|error| Cause::Guard(error.to_string()))?;
@@ -81,6 +82,16 @@ pub(super) fn work(
         clean_up,
         ..guard::TaskSpec::default()
     })
+}
+
+fn links(container: &ContainerSpec, secrets: &SecretValues) -> Vec<Link> {
+    let password = |name| Some(secrets.get(name)?.as_str().trim_end_matches(['\r', '\n']).to_owned());
+    let links = container.link_addresses().map(|(link, address)| Link {
+        listen: (address, link.port).into(),
+        to: link.to,
+        redis_password: link.redis_password.as_ref().and_then(password),
+    });
+    links.collect()
 }
 
 /// The guard protocol that it needs. A guard that ignored the clean-up would leave a container outside its task running.

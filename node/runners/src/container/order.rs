@@ -53,6 +53,19 @@ pub struct Order {
     /// The server for the names of services, if the container is to resolve them.
     #[serde(default)]
     pub dns: Option<ClusterDns>,
+    /// The ports that lead to other services.
+    #[serde(default)]
+    pub links: Vec<Link>,
+}
+
+/// A port in the container's network namespace whose connections go to a published port.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Link {
+    pub listen: SocketAddr,
+    /// The published port.
+    pub to: u16,
+    /// The password with which each connection logs in to Redis first.
+    pub redis_password: Option<String>,
 }
 
 /// The DNS server of this host's agent.

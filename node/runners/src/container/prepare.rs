@@ -27,10 +27,10 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::main_process::{self, Found, MainProcess};
-use super::order::ClusterDns;
+use super::order::{ClusterDns, Link};
 use super::populate::Volumes;
 use super::resolver::{self, Resolver};
-use super::{ask, runtime};
+use super::{ask, links, runtime};
 use crate::engine::{Engine, EngineError, Kind};
 use crate::task_clock;
 
@@ -48,6 +48,7 @@ pub(super) struct Preparation {
     /// Whether its main process is PID 1.
     pub is_nested: bool,
     pub dns: Option<ClusterDns>,
+    pub links: Vec<Link>,
     pub volumes: Arc<Volumes>,
 }
 
@@ -110,6 +111,10 @@ impl Preparation {
         };
         let has_host_network = network.metadata()?.ino() == fs::metadata("/proc/self/ns/net")?.ino();
         let dns = self.dns.filter(|_| !has_host_network);
+        if !self.links.is_empty() && !has_host_network {
+            setns(&network, CloneFlags::CLONE_NEWNET)?;
+            report(links::open(self.links, &host));
+        }
         if self.is_nested && dns.is_none() {
             return Ok(None);
         }
@@ -129,7 +134,7 @@ impl Preparation {
 
 fn report(result: io::Result<()>) {
     if let Err(error) = result {
-        eprintln!("muster: the container may lack /proc/1/fd or the names of services: {error}");
+        eprintln!("muster: the container may lack /proc/1/fd, its links or the names of services: {error}");
     }
 }
 

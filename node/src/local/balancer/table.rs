@@ -143,9 +143,10 @@ impl Tables {
         let guard = self.guard.filter(|_| is_ingress);
         for service in self.publishers.iter().filter_map(|name| state.services.get(name)) {
             let spec = &service.spec;
-            let endpoints: Vec<_> = state.endpoints(&spec.name).collect();
-            let none_is_ready = !endpoints.iter().any(Endpoint::is_ready);
+            let of_service: Vec<_> = state.endpoints(&spec.name).collect();
             for port in &spec.named_ports {
+                let endpoints: Vec<_> = of_service.iter().map(|endpoint| endpoint.for_port(port)).collect();
+                let none_is_ready = !endpoints.iter().any(Endpoint::is_ready);
                 let backends = |is_route: bool| {
                     let entry = |endpoint: &Endpoint<'_>| {
                         let is_unproven = is_route && is_unproven(state, service, endpoint);

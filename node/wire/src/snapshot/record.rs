@@ -411,6 +411,7 @@ fn placement_to_proto(placement: &Placement) -> v1::StoredPlacement {
         made: placement.made.0,
         ports: placement.ports.iter().map(|(name, number)| (name.clone(), u32::from(*number))).collect(),
         extra: placement.is_extra,
+        update: placement.update.as_deref().map(crate::slot::task_update_to_proto),
     }
 }
 
@@ -441,6 +442,7 @@ fn placement_from_proto(placement: v1::StoredPlacement) -> Result<Placement, Dec
         made: Revision(placement.made),
         ports: crate::spec::port::assigned_ports_from_proto(placement.ports)?,
         is_extra: placement.extra,
+        update: placement.update.as_ref().map(crate::slot::task_update_from_proto).transpose()?,
     })
 }
 

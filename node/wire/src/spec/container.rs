@@ -2,7 +2,7 @@
 
 use muster_core::spec::ContainerSpec;
 use muster_core::spec::driver::container::{
-    Attachment, ContainerOptions, Engine, PidNamespace, PublishedPort, Pull, Subnet, Ulimit,
+    Attachment, ContainerOptions, Engine, Link, PidNamespace, PublishedPort, Pull, Subnet, Ulimit,
 };
 use muster_proto::v1;
 
@@ -99,6 +99,7 @@ fn options_to_proto(options: ContainerOptions) -> v1::ContainerOptions {
         networks: options.networks.into_iter().map(|(name, one)| (name, attachment_to_proto(one))).collect(),
         hostname: options.hostname,
         extra_hosts: options.extra_hosts,
+        links: options.links.into_iter().map(link_to_proto).collect(),
         dns: options.dns,
         pid_namespace: match options.pid_namespace {
             PidNamespace::Auto => v1::PidNamespace::Auto,
@@ -154,6 +155,7 @@ fn options_from_proto(options: v1::ContainerOptions) -> Result<ContainerOptions,
             .collect(),
         hostname: options.hostname,
         extra_hosts: options.extra_hosts,
+        links: options.links.into_iter().map(link_from_proto).collect::<Result<_, _>>()?,
         dns: options.dns,
         pid_namespace: match known(options.pid_namespace, "container.pid_namespace")? {
             v1::PidNamespace::Auto => PidNamespace::Auto,
@@ -162,4 +164,14 @@ fn options_from_proto(options: v1::ContainerOptions) -> Result<ContainerOptions,
             v1::PidNamespace::Engine => PidNamespace::Engine,
         },
     })
+}
+
+fn link_to_proto(link: Link) -> v1::ContainerLink {
+    let redis_password = link.redis_password.map(|name| name.to_string());
+    v1::ContainerLink { host: link.host, port: link.port.into(), to: link.to.into(), redis_password }
+}
+
+fn link_from_proto(link: v1::ContainerLink) -> Result<Link, DecodeError> {
+    let redis_password = link.redis_password.map(|name| secret_name(&name, "container.links")).transpose()?;
+    Ok(Link { host: link.host, port: super::port(link.port)?, to: super::port(link.to)?, redis_password })
 }

@@ -69,6 +69,7 @@ pub(super) fn postgres_to_proto(spec: &PostgresSpec) -> v1::PostgresSpec {
         tls: spec.tls.clone().map(|Tls { certificate, key, ca }| v1::PostgresTls { certificate, key, ca }),
         tls_authority_secret: spec.tls_authority.as_ref().map(SecretName::to_string),
         extensions: spec.settings.extensions.iter().map(extensions).collect(),
+        owners: spec.settings.owners.clone(),
         archive: spec.archive.clone().map(|(archive_command, restore_command)| v1::PostgresArchive {
             archive_command,
             restore_command,
@@ -109,7 +110,13 @@ pub(super) fn postgres_from_proto(spec: v1::PostgresSpec) -> Result<Box<Postgres
         password: secret(spec.password_secret)?,
         superuser_password: spec.superuser_password_secret.map(secret).transpose()?,
         adopt: adopt_from_proto(spec.adopt)?,
-        settings: Settings { parameters: spec.parameters, hba: spec.hba, copy, extensions },
+        settings: Settings {
+            parameters: spec.parameters,
+            hba: spec.hba,
+            copy,
+            extensions,
+            owners: spec.owners,
+        },
         tls: spec.tls.map(|v1::PostgresTls { certificate, key, ca }| Tls { certificate, key, ca }),
         archive: spec.archive.map(|archive| (archive.archive_command, archive.restore_command)),
         keep_old_data: spec.keep_old_data,

@@ -2,7 +2,7 @@
 
 use muster_core::spec::shorthand::Shorthand;
 use muster_core::spec::shorthand::defaults::Omitted;
-use muster_core::spec::shorthand::engine::{Engine, EngineSettings, Listen};
+use muster_core::spec::shorthand::engine::{Account, Engine, EngineSettings, Listen};
 use muster_core::spec::shorthand::variables::{Format, UrlTarget};
 use muster_proto::v1;
 
@@ -23,10 +23,18 @@ pub(super) fn engine_to_proto(settings: EngineSettings) -> v1::EngineSpec {
         options: settings.options,
         adopt: settings.adopt.map(|node| node.to_string()),
         keep_old_data: settings.keep_old_data,
+        account: settings.account.map(|Account { database, user, password }| v1::EngineAccount {
+            database,
+            user,
+            password: password.to_string(),
+        }),
     }
 }
 
 pub(super) fn engine_from_proto(spec: v1::EngineSpec) -> Result<EngineSettings, DecodeError> {
+    let account = |v1::EngineAccount { database, user, password }| {
+        secret_name(&password, "engine.account").map(|password| Account { database, user, password })
+    };
     Ok(EngineSettings {
         engine: kind_from_proto(spec.engine)?,
         password: secret_name(&spec.password, "engine.password")?,
@@ -37,6 +45,7 @@ pub(super) fn engine_from_proto(spec: v1::EngineSpec) -> Result<EngineSettings, 
         options: spec.options,
         adopt: spec.adopt.map(|node| node_name(&node, "engine.adopt")).transpose()?,
         keep_old_data: spec.keep_old_data,
+        account: spec.account.map(account).transpose()?,
     })
 }
 

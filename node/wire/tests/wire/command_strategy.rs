@@ -112,6 +112,7 @@ fn plan() -> impl Strategy<Value = Plan> {
             .prop_map(|(generation, target)| ActionKind::Revoke { generation, target }),
         generation().prop_map(|generation| ActionKind::Abandon { generation }),
         generation().prop_map(|generation| ActionKind::Keep { generation }),
+        generation().prop_map(|generation| ActionKind::Update { generation }),
     ];
     let action = (slot_id(), kind, text()).prop_map(|(slot, kind, reason)| Action { slot, kind, reason });
     (number(), prop::collection::vec(action, 0..4))
@@ -237,7 +238,16 @@ fn observe() -> impl Strategy<Value = Command> {
     let words = (option::of(text()), option::of(text()));
     (slot_id(), node_id(), generation(), instance_state(), any::<u32>(), words).prop_map(
         |(slot, node, generation, state, restarts, (message, restarted_for))| {
-            let seen = Observation { slot, node, generation, state, restarts, message, restarted_for };
+            let seen = Observation {
+                slot,
+                node,
+                generation,
+                state,
+                restarts,
+                message,
+                restarted_for,
+                updated: muster_core::id::Revision(restarts.into()),
+            };
             Command::Observe(seen)
         },
     )

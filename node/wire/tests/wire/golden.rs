@@ -326,6 +326,7 @@ fn commands() -> Vec<Command> {
             restarts: 1,
             message: Some("ready".to_owned()),
             restarted_for: None,
+            updated: Revision(0),
         }),
         Command::PutServices { services: vec![spec()], if_revision: Some(Revision(4)) },
         Command::RemoveService { service: service() },

@@ -78,7 +78,7 @@ pub fn postgres() -> BoxedStrategy<PostgresSpec> {
     let settings = (text_map(), texts(), copy).prop_map(|(parameters, hba, copy)| {
         let extensions =
             parameters.iter().map(|(database, name)| (database.clone(), [name.clone()].into())).collect();
-        Settings { parameters, hba, copy, extensions }
+        Settings { owners: parameters.clone(), parameters, hba, copy, extensions }
     });
     let directories =
         (option::of(text()), texts()).prop_map(|(wal, tablespaces)| Directories { wal, tablespaces });

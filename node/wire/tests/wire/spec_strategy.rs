@@ -286,6 +286,14 @@ fn with_namespaces(options: ContainerOptions) -> BoxedStrategy<ContainerOptions>
         .prop_map(move |(networks, hostname, [extra_hosts, dns], pid_namespace)| ContainerOptions {
             networks,
             hostname,
+            links: Vec::from_iter(extra_hosts.iter().map(|host: &String| {
+                muster_core::spec::driver::container::Link {
+                    host: host.clone(),
+                    port: 5432,
+                    to: 15432,
+                    redis_password: muster_core::id::SecretName::new(host).ok(),
+                }
+            })),
             extra_hosts,
             dns,
             pid_namespace,

@@ -20,6 +20,7 @@ use muster_core::state::secret::{Secret, SecretKey};
 use muster_core::state::service::{Former, Halt, Progress, Service};
 use muster_core::state::session::{Contact, DeferredClose, Session, Suspension};
 use muster_core::state::slot::{Failure, Observed, Phase, Placement, Slot};
+use muster_core::state::task_update::{TaskUpdate, UpdateStage};
 use muster_core::state::trial::{Evidence, FailedInstance};
 use muster_core::state::trust::{Authority, Certificates, User};
 use muster_core::state::{Cluster, State};
@@ -251,6 +252,11 @@ fn placement() -> impl Strategy<Value = Placement> {
                 made: Revision(made),
                 ports,
                 is_extra,
+                update: on_trial.then(|| {
+                    let tasks = [muster_core::id::TaskName::new("web").expect("a legal name")].into();
+                    let stage = if is_extra { UpdateStage::Stopping } else { UpdateStage::Starting };
+                    Box::new(TaskUpdate { revision: Revision(made), tasks, stage, keeps_clients: is_extra })
+                }),
             }
         })
 }

@@ -71,6 +71,7 @@ impl View<'_> {
             .chain(derived)
             .chain(self.replication_problems())
             .chain(self.state.hba_problems().map(from_state))
+            .chain(self.state.image_problems().map(from_state))
             .chain(backup_failures)
             .chain(self.route_problems())
             .chain(self.volume_problems())

@@ -79,7 +79,7 @@ impl View<'_> {
             revision: service.declared.0,
             instances: slots.iter().flat_map(|(id, slot)| self.instances(service, id, slot)).collect(),
             priority: service.spec.priority,
-            rollout: service.rollout.0,
+            rollout: self.oldest_current_generation(service),
             rollout_status: Some(rollout(self.state, service, &slots, self.live_status.now)),
             replication: self.replication(service),
             ports: endpoints::ports(&service.spec),
@@ -236,6 +236,13 @@ impl View<'_> {
                 eligible.count()
             }
         }
+    }
+
+    /// Clients take an instance with a lower generation as outdated. One whose tasks were updated has kept its generation.
+    fn oldest_current_generation(&self, service: &Service) -> u64 {
+        let placements = self.state.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current());
+        let updated = placements.filter(|it| it.update.is_some() && !service.is_outdated(it));
+        updated.map(|it| it.generation.0).fold(service.rollout.0, u64::min)
     }
 
     /// The placements of a slot, with the current one last. A slot without a placement shows its last failure.

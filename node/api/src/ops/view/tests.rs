@@ -115,7 +115,16 @@ impl Log {
             (placement.node, placement.generation)
         };
         let message = (state == InstanceState::Unhealthy).then(|| "tcp: connection refused".to_owned());
-        let seen = Observation { slot, node, generation, state, restarts: 0, message, restarted_for: None };
+        let seen = Observation {
+            slot,
+            node,
+            generation,
+            state,
+            restarts: 0,
+            message,
+            restarted_for: None,
+            updated: muster_core::id::Revision(0),
+        };
         self.write(Command::Observe(seen));
     }
 

@@ -2,6 +2,7 @@
 
 mod check;
 pub(in crate::spec) mod file;
+mod links;
 pub mod networks;
 pub mod options;
 mod port;
@@ -17,6 +18,7 @@ use crate::spec::validate::{SpecError, wrong};
 use crate::spec::{Check, Enforcement, HealthSpec, ServiceSpec, TaskSpec};
 use crate::state::features;
 pub use file::{AttachmentEntry, NetworksEntry};
+pub use links::{Link, LinkEntry};
 pub use networks::{Attachment, Subnet};
 pub use options::{ContainerOptions, PidNamespace, Ulimit};
 pub use port::{HostAddress, Protocol, PublishedPort};
@@ -175,7 +177,9 @@ impl DriverTable for ContainerSpec {
 
     fn features(&self) -> u32 {
         let options = &self.options;
-        if !self.secret_env.is_empty()
+        if !options.links.is_empty() {
+            features::LEVEL_19_LINKS
+        } else if !self.secret_env.is_empty()
             || self.registry_login.is_some()
             || self.ports.iter().any(|port| port.address == Some(HostAddress::Service))
         {
@@ -199,6 +203,7 @@ impl DriverTable for ContainerSpec {
     fn check(&self, at: &str) -> Result<(), SpecError> {
         check::check(self, at)?;
         networks::check(self, at)?;
+        links::check(self, at)?;
         self.options.check(at, self.network.as_deref())
     }
 
@@ -234,6 +239,7 @@ impl DriverTable for ContainerSpec {
     }
 
     fn secrets(&self) -> Vec<&SecretName> {
-        self.secrets.values().chain(self.secret_env.values()).collect()
+        let of_links = self.options.links.iter().filter_map(|link| link.redis_password.as_ref());
+        self.secrets.values().chain(self.secret_env.values()).chain(of_links).collect()
     }
 }

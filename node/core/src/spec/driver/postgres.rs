@@ -161,20 +161,24 @@ impl PostgresSpec {
     /// The lines of `pg_hba.conf` that admit each declared role to its own database from these addresses.
     #[must_use]
     pub fn derived_hba(&self, addresses: &BTreeSet<IpAddr>) -> Vec<String> {
+        let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
+        let owners = &self.settings.owners;
         let alternates = self.alternate_passwords.keys().map(|database| alternate_role(database));
-        let roles = self.databases.keys().cloned().chain(alternates);
-        let quoted: Vec<String> = roles.map(|role| format!("\"{}\"", role.replace('"', "\"\""))).collect();
-        if quoted.is_empty() {
-            return Vec::new();
-        }
+        let namesakes = self.databases.keys().filter(|database| !owners.contains_key(*database));
+        let roles: Vec<String> = namesakes.cloned().chain(alternates).map(|role| quoted(&role)).collect();
 
         // With `samerole`, a role reaches only the database whose owner it is, or acts as.
+        let mut logins = Vec::from_iter((!roles.is_empty()).then(|| format!("samerole {}", roles.join(","))));
+        logins
+            .extend(owners.iter().map(|(database, owner)| format!("{} {}", quoted(database), quoted(owner))));
+
         let kind = if self.has_tls() { "hostssl" } else { "host" };
-        let line = |address: &IpAddr| {
+        let mut lines = Vec::new();
+        for address in addresses {
             let bits = if address.is_ipv4() { 32 } else { 128 };
-            format!("{kind} samerole {} {address}/{bits} scram-sha-256", quoted.join(","))
-        };
-        addresses.iter().map(line).collect()
+            lines.extend(logins.iter().map(|login| format!("{kind} {login} {address}/{bits} scram-sha-256")));
+        }
+        lines
     }
 
     fn check_settings(&self, at: &str) -> Result<(), SpecError> {
@@ -233,7 +237,11 @@ impl DriverTable for PostgresSpec {
     fn features(&self) -> u32 {
         let addresses = self.settings.parameters.get(LISTEN_ADDRESSES);
         let has_derived = self.settings.hba.iter().chain(addresses).any(|value| value == DERIVED);
-        if has_derived || self.tls_authority.is_some() || !self.settings.extensions.is_empty() {
+        if has_derived
+            || self.tls_authority.is_some()
+            || !self.settings.extensions.is_empty()
+            || !self.settings.owners.is_empty()
+        {
             return features::LEVEL_19_SHORT_FILES;
         }
         if !self.alternate_passwords.is_empty() {

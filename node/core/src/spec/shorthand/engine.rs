@@ -109,8 +109,76 @@ table!(
         adopt: Option<NodeName>,
         /// The number of old data directories to keep. Default: 2.
         keep_old_data: Option<u32>,
+        /// MariaDB: a database that is created with the first copy, and an account with all privileges on it. Default: none.
+        database: Option<AccountEntry>,
     }
 );
+
+table!(
+    /// A database of MariaDB, and its account.
+    AccountEntry, "database of MariaDB" {
+        /// The name of the database. Required.
+        name: Option<String>,
+        /// The name of the account. Default: the database's name.
+        user: Option<String>,
+        /// The secret with the account's password, which is set at each promotion. Required.
+        password: Option<SecretEntry>,
+    }
+);
+
+/// The variables that pass an [`Account`] to the script, as in MariaDB's container image.
+const ACCOUNT_VARIABLES: [&str; 3] = ["MARIADB_DATABASE", "MARIADB_USER", "MARIADB_PASSWORD"];
+/// The limit of a database's name.
+const MAX_ACCOUNT_NAME_BYTES: usize = 64;
+
+/// A database of MariaDB, and its account.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Account {
+    pub database: String,
+    pub user: String,
+    pub password: SecretName,
+}
+
+impl Account {
+    fn read(entry: AccountEntry, engine: Engine, at: &str) -> Result<Self, SpecError> {
+        let fail = |problem, remedy| Err(wrong(format!("{at}.database"), problem, remedy));
+        if engine != Engine::MariaDb {
+            return fail("applies only to mariadb", "remove it");
+        }
+        let Some((database, password)) = entry.name.zip(entry.password.and_then(|it| it.secret)) else {
+            return fail("is incomplete", "write { name = \"shop\", password = { secret = \"NAME\" } }");
+        };
+
+        let user = entry.user.unwrap_or_else(|| database.clone());
+        let is_valid = |name: &str| {
+            (1..=MAX_ACCOUNT_NAME_BYTES).contains(&name.len())
+                && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
+                && !["root", "mysql", "muster"].contains(&name)
+        };
+        if !is_valid(&database) || !is_valid(&user) {
+            return fail(
+                "has an invalid or reserved name",
+                "use letters, digits, '_' and '-', and not root, mysql or muster",
+            );
+        }
+        Ok(Self { database, user, password })
+    }
+
+    fn of(exec: &ExecSpec) -> Option<Self> {
+        let [database, user, password] = ACCOUNT_VARIABLES;
+        Some(Self {
+            database: exec.env.get(database)?.clone(),
+            user: exec.env.get(user)?.clone(),
+            password: exec.secrets.get(password)?.clone(),
+        })
+    }
+
+    fn add_to(&self, exec: &mut ExecSpec) {
+        let [database, user, password] = ACCOUNT_VARIABLES.map(str::to_owned);
+        exec.env.extend([(database, self.database.clone()), (user, self.user.clone())]);
+        exec.secrets.insert(password, self.password.clone());
+    }
+}
 
 /// The settings of a task with an [`Engine`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,6 +194,7 @@ pub struct EngineSettings {
     pub adopt: Option<NodeName>,
     /// `None`: the default.
     pub keep_old_data: Option<u32>,
+    pub account: Option<Account>,
 }
 
 impl EngineSettings {
@@ -162,13 +231,17 @@ impl EngineSettings {
             env.insert("REDIS_SERVER".to_owned(), "valkey-server".to_owned());
         }
 
-        let exec = ExecSpec {
+        let mut exec = ExecSpec {
             command,
             env,
             user: Some(self.user.as_deref().unwrap_or(self.engine.default_user()).to_owned()),
             secrets: [(self.engine.password_variable().to_owned(), self.password.clone())].into(),
             ..ExecSpec::default()
         };
+        if let Some(account) = &self.account {
+            account.add_to(&mut exec);
+        }
+
         let role = RoleSpec {
             data: self.data.clone(),
             adopt: self.adopt.clone(),
@@ -203,6 +276,7 @@ impl EngineSettings {
             options: options.to_vec(),
             adopt: role.adopt.clone(),
             keep_old_data: role.keep_old_data.filter(|count| *count != DEFAULT_KEEP_OLD_DATA),
+            account: Account::of(exec),
         })
     }
 
@@ -229,6 +303,7 @@ impl EngineSettings {
             return Err(wrong(format!("{path}.options"), "sets the port", "use the key port"));
         }
 
+        let account = entry.database.map(|database| Account::read(database, engine, &path)).transpose()?;
         let password = entry.password.and_then(|password| password.secret);
         let (password, data) =
             password.zip(entry.data).ok_or_else(|| wrong(path, "is incomplete", "add password and data"))?;
@@ -242,6 +317,7 @@ impl EngineSettings {
             options: entry.options,
             adopt: entry.adopt,
             keep_old_data: entry.keep_old_data,
+            account,
         }))
     }
 
@@ -256,6 +332,11 @@ impl EngineSettings {
             options: self.options,
             adopt: self.adopt,
             keep_old_data: self.keep_old_data,
+            database: self.account.map(|Account { database, user, password }| AccountEntry {
+                name: Some(database),
+                user: Some(user),
+                password: Some(SecretEntry { secret: Some(password) }),
+            }),
         };
         task.exec = None;
         task.role = None;

@@ -128,7 +128,12 @@ impl UrlTarget {
             };
             return Err(format!("it names no declared database of service {}; {remedy}", self.service));
         };
-        Ok((format!("postgresql://{}:", percent_encoded(role)), secret, percent_encoded(database)))
+        let owner = task.driver.as_postgres().and_then(|postgres| postgres.settings.owners.get(role));
+        Ok((
+            format!("postgresql://{}:", percent_encoded(owner.unwrap_or(role))),
+            secret,
+            percent_encoded(database),
+        ))
     }
 
     fn redis_login<'a>(&self, task: &'a TaskSpec) -> Result<(String, &'a SecretName, String), String> {

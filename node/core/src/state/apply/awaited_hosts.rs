@@ -9,6 +9,7 @@ use crate::event::Event;
 use crate::id::SlotId;
 use crate::spec::OnQuorumLoss;
 use crate::state::slot::{InstanceState, Placement};
+use crate::state::task_update::UpdateStage;
 use crate::state::{State, features};
 
 impl State {
@@ -60,7 +61,14 @@ impl State {
             restarts: last.observed.restarts,
             message: last.observed.message.clone(),
             restarted_for: None,
+            updated: last.updated(),
         };
+        // Only the agent can confirm that it has stopped the tasks of an update.
+        if last.update.as_ref().is_some_and(|update| update.stage == UpdateStage::Stopping) {
+            return self.edit_placement(slot, last.generation, |placement| {
+                placement.observed = last.observed.clone()
+            });
+        }
         let observed = self.observe(&seen, events);
         debug_assert!(observed.is_ok(), "the placement was read from the slot");
     }

@@ -139,6 +139,7 @@ impl State {
             restarts: placement.observed.restarts,
             message: placement.observed.message.clone(),
             restarted_for: None,
+            updated: placement.updated(),
         });
         for seen in here.collect::<Vec<_>>() {
             events.push(self.observation_event(&seen, seen.restarts));

@@ -3,6 +3,7 @@
 mod late;
 mod ports;
 mod reports;
+mod task_updates;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -92,6 +93,7 @@ impl State {
             }
             ActionKind::Abandon { generation } => self.abandon(slot, generation),
             ActionKind::Keep { generation } => self.keep(slot, generation, &action.reason, events),
+            ActionKind::Update { generation } => self.update_tasks(slot, generation, events),
         };
         self.charge(occupancy, slot, true);
         done
@@ -241,6 +243,7 @@ impl State {
             made: fallback.unwrap_or_else(|| self.current_spec_revision(&slot.service)),
             ports,
             is_extra,
+            update: None,
         };
         let entry = self.slots.entry(slot.clone()).or_default();
         entry.placements.push(placement);
@@ -413,6 +416,9 @@ impl State {
 fn assigned(kind: &ActionKind) -> Option<Target> {
     match *kind {
         ActionKind::Assign(target) => Some(target),
-        ActionKind::Revoke { .. } | ActionKind::Abandon { .. } | ActionKind::Keep { .. } => None,
+        ActionKind::Revoke { .. }
+        | ActionKind::Abandon { .. }
+        | ActionKind::Keep { .. }
+        | ActionKind::Update { .. } => None,
     }
 }

@@ -354,13 +354,9 @@ impl State {
             .extensions
             .iter()
             .filter_map(|(database, names)| extensions_marker(database, names));
-        postgres
-            .databases
-            .keys()
-            .cloned()
-            .chain(alternates)
-            .chain(extensions)
-            .any(|entry| !existing.contains(&entry))
+        let owners =
+            postgres.databases.keys().map(|database| postgres.settings.owner_of(database).to_owned());
+        owners.chain(alternates).chain(extensions).any(|entry| !existing.contains(&entry))
     }
 
     /// Gives a run that has not begun the images of the version that waits for it.

@@ -35,7 +35,7 @@ impl State {
             self.services.get(&spec.name).filter(|_| self.has_features(features::LEVEL_5_HOST_PROBES))?;
         let current = self.slots_of(&spec.name).filter_map(|(_, slot)| slot.current());
         let (same, others): (Vec<_>, Vec<_>) = current
-            .map(|p| (Revision(p.generation.0), service.kept(p.made)))
+            .map(|p| (p.started(), service.kept(p.made)))
             .partition(|(_, runs)| runs.is_some_and(|runs| !runs.needs_rollout(spec)));
         let since = same.into_iter().map(|(placed, _)| placed).min()?.max(self.restart_of(service, spec));
         others.iter().all(|(placed, runs)| runs.is_some() || *placed < since).then_some(since)
@@ -277,6 +277,6 @@ impl State {
     fn oldest_of(&self, name: &ServiceName, made: Revision) -> Option<Revision> {
         let runs_it =
             self.active_placements(name).filter(|p| made.0 > 0 && p.made == made && p.session.is_some());
-        runs_it.map(|p| Revision(p.generation.0)).min()
+        runs_it.map(Placement::started).min()
     }
 }

@@ -147,6 +147,7 @@ impl Scene {
             restarts: 0,
             message: None,
             restarted_for: None,
+            updated: muster_core::id::Revision(0),
         }));
     }
 

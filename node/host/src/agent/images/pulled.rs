@@ -1,4 +1,4 @@
-//! Records the images that this agent has brought to its host, because an engine does not say who pulled an image. Only these
+//! Records the images that this agent has pulled or `musterctl` has pushed, because an engine does not say who pulled an image. Only these
 //! are ever removed. If a record is lost, its image stays.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,6 +9,7 @@ use std::time::Duration;
 use hyper::Method;
 use muster_base::blocking;
 use muster_core::id::Revision;
+use muster_core::state::image::PUSHED_PREFIX;
 use muster_guard::atomic_file::{self, Durability, Readers};
 use muster_runners::container::order;
 use muster_runners::engine::{Engine, EngineError, EngineRequest, Kind};
@@ -95,16 +96,32 @@ impl Pulled {
 
     /// Records the result of a pull. `before` is the engine's inventory before the pull.
     pub async fn note(&self, engine: Engine, requirement: &RequiredImage, before: &Inventory) {
-        let Ok(image) = inspect(engine, &format!("/images/{}/json", requirement.image)).await else { return };
-        let pulled = Record {
-            engine: requirement.engine.into(),
-            is_podman: engine.kind == Kind::Podman,
-            id: id_of(&image["Id"]),
-            names: names_of(&image),
-            declared: requirement.declared,
-        };
-        self.edit(|records| add(records, pulled, before)).await;
+        if let Some(pulled) = describe(engine, requirement).await {
+            self.edit(|records| add(records, pulled, before)).await;
+        }
     }
+
+    /// Records an image that `musterctl` has copied to this host.
+    pub async fn note_if_pushed(&self, engine: Engine, requirement: &RequiredImage) {
+        let Some(mut pushed) = describe(engine, requirement).await else { return };
+        if requirement.image.starts_with(PUSHED_PREFIX) {
+            pushed.names.retain(|name| name.starts_with(PUSHED_PREFIX));
+        }
+        if pushed.names.iter().any(|name| name.starts_with(PUSHED_PREFIX)) {
+            self.edit(|records| add(records, pushed, &Inventory::new())).await;
+        }
+    }
+}
+
+async fn describe(engine: Engine, requirement: &RequiredImage) -> Option<Record> {
+    let image = inspect(engine, &format!("/images/{}/json", requirement.image)).await.ok()?;
+    Some(Record {
+        engine: requirement.engine.into(),
+        is_podman: engine.kind == Kind::Podman,
+        id: id_of(&image["Id"]),
+        names: names_of(&image),
+        declared: requirement.declared,
+    })
 }
 
 /// An image that was present before stays unrecorded, and a name that was present before is not Muster's.

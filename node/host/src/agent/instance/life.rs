@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_core::id::{Generation, ServiceName, TaskName};
+use muster_core::id::{Generation, Revision, ServiceName, TaskName};
 use muster_core::lifecycle::{Exit, Instance as Cycle, TaskEvent, TaskState};
 use muster_core::spec::{Driver, ExecSpec, Mode, Restart, ServiceSpec, TaskSpec};
 use muster_core::state::image::repository_and_tag;
@@ -46,6 +46,10 @@ pub(super) struct Life {
     pub drain: Drain,
     /// Used in place of `cycle` while it is the placement of a job.
     pub attempt: Attempt,
+    /// The revision of the latest update of some tasks that `cycle` follows.
+    pub updated: Revision,
+    /// When the next such update begins, while the load balancers get time to notice it.
+    pub update_at: Option<Instant>,
     /// `spec` is synthesised, because the guard's reports arrived before the state that declares and places the instance.
     is_leftover: bool,
     /// The zero point of the life cycle's clock.
@@ -61,7 +65,7 @@ pub(super) struct Known {
     pub run: u64,
     pub pid: Option<i32>,
     /// When it was last started, if this agent started it.
-    begun: Option<Instant>,
+    pub begun: Option<Instant>,
     /// When its last run exited, by the guard's clock.
     ended_at_ns: Option<u64>,
     /// How the most recently started run exited.
@@ -96,6 +100,8 @@ impl Life {
             is_revoked: false,
             drain: Drain::NotStarted,
             attempt: Attempt::default(),
+            updated: Revision(0),
+            update_at: None,
             is_leftover: false,
             origin: now,
             suspended_since: None,
@@ -429,7 +435,7 @@ fn leftover_spec(
 }
 
 /// Returns whether the tasks are equal, apart from image tags that have been pinned since the start.
-fn same_tasks(started: &[TaskSpec], newer: &[TaskSpec]) -> bool {
+pub(super) fn same_tasks(started: &[TaskSpec], newer: &[TaskSpec]) -> bool {
     let is_same = |(started, newer): (&TaskSpec, &TaskSpec)| {
         let mut newer = newer.clone();
         if let (Some(tagged), Driver::Container(pinned)) = (started.driver.as_container(), &mut newer.driver)

@@ -108,7 +108,8 @@ impl Instance {
         if self.is_attempt() {
             return self.advance_attempt(now, view, node);
         }
-        if !run && let Some(at) = self.drain(now, view) {
+        let pause = if run { self.follow_update(now) } else { self.drain(now, view) };
+        if let Some(at) = pause {
             self.wake = Some(at);
             return Next::Wait;
         }

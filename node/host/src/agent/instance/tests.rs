@@ -9,6 +9,7 @@ mod role;
 mod steps;
 mod suspension;
 mod unhealthy;
+mod update;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -80,6 +81,7 @@ fn placed(spec: ServiceSpec) -> Wanted {
         recorded: Some(recorded),
         primary: None,
         run: None,
+        update: None,
     };
     Wanted { judged_at: Revision(50), placed: Some(placed), declared: Some(spec), ..Wanted::default() }
 }

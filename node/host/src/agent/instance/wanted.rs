@@ -8,6 +8,7 @@ use muster_base::task::RunContext;
 use muster_core::id::{ClusterId, Generation, Revision, SessionId, SlotId};
 use muster_core::spec::{OnQuorumLoss, ServiceSpec, TaskSpec, mount};
 use muster_core::state::slot::{InstanceState, Observed, Phase, Placement};
+use muster_core::state::task_update::TaskUpdate;
 use muster_core::state::{State, features};
 use muster_guard::protocol::Binding;
 
@@ -60,6 +61,8 @@ pub(in crate::agent) struct Placed {
     pub primary: Option<PrimaryRole>,
     /// Set if it is an attempt of a job.
     pub run: Option<RunContext>,
+    /// The latest update of only some tasks. `spec` is the one after it.
+    pub update: Option<Box<TaskUpdate>>,
 }
 
 /// The primary role of a placement.
@@ -84,6 +87,7 @@ impl Wanted {
             session: placement.session,
             is_revoked: placement.is_revoking(),
             on_trial: placement.on_trial,
+            update: placement.update.clone(),
             keeps_restarting: state.must_keep_restarting(slot, placement),
             spec: mount::with_holders(&service.running_spec(placement)),
             recorded: placement.session.map(|_| placement.observed.clone()),

@@ -1,6 +1,6 @@
 //! Decides which network a container uses, and describes it for the engine and the runner.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use muster_core::id::TaskName;
@@ -107,7 +107,10 @@ fn namespace(users: &[&ContainerSpec], names: Vec<String>, addresses: &[IpAddr])
     }
     let exposed: Map<String, Value> = published.keys().map(|port| (port.clone(), json!({}))).collect();
     let declared = users.iter().flat_map(|user| user.options.extra_hosts.clone());
-    let hosts: Vec<String> = declared.chain(names).chain(host_entry(users, addresses)).collect();
+    let links = users.iter().flat_map(|user| user.link_addresses());
+    let linked: BTreeSet<String> = links.map(|(link, address)| format!("{}:{address}", link.host)).collect();
+    let hosts: Vec<String> =
+        declared.chain(linked).chain(names).chain(host_entry(users, addresses)).collect();
     let mut all =
         json!({ "ExposedPorts": exposed, "HostConfig": { "PortBindings": published, "ExtraHosts": hosts } });
     for (name, value) in

@@ -40,8 +40,9 @@ const MAX_FINDINGS: usize = 8;
 #[derive(Clone, PartialEq)]
 struct Role {
     name: String,
-    /// Its database, and therefore also the name of the owner.
     database: String,
+    /// Whether it owns its database. Otherwise it acts as the owner, which has the database's name.
+    is_owner: bool,
     /// `None`: its secret is not one line of text.
     password: Option<Password>,
     /// The declared extensions of its database.
@@ -52,13 +53,15 @@ struct Role {
 fn declared_roles(passwords: &Passwords, settings: &Settings) -> Vec<Role> {
     let mut roles = Vec::new();
     for (database, password) in &passwords.databases {
-        let role = |name, password: &Option<Password>| Role {
+        let owner = settings.owner_of(database);
+        let role = |name: String, password: &Option<Password>| Role {
+            is_owner: name == owner,
             name,
             database: database.clone(),
             password: password.clone(),
             extensions: settings.extensions.get(database).cloned().unwrap_or_default(),
         };
-        roles.push(role(database.clone(), password));
+        roles.push(role(owner.to_owned(), password));
         roles.extend(passwords.alternates.get(database).map(|it| role(alternate_role(database), it)));
     }
     roles

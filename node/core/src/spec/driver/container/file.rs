@@ -7,7 +7,9 @@ use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::options::capability;
-use super::{Attachment, ContainerOptions, ContainerSpec, Engine, PidNamespace, PublishedPort, Pull, Ulimit};
+use super::{
+    Attachment, ContainerOptions, ContainerSpec, Engine, LinkEntry, PidNamespace, PublishedPort, Pull, Ulimit,
+};
 use crate::id::SecretName;
 use crate::spec::driver::exec::file::{env_entries, split_env};
 use crate::spec::file::print::unless;
@@ -70,6 +72,8 @@ table!(
         hostname: Option<String>,
         /// Further entries of the hosts file, such as `db.example:192.0.2.7`.
         extra_hosts: Vec<String>,
+        /// Host names and ports that lead to the published ports of other services; at most 64.
+        links: Vec<LinkEntry>,
         /// The addresses of the name servers. Default: the engine's.
         dns: Vec<String>,
         /// The PID namespace: the `task`'s, or one in which the main process is PID 1, `nested` in the task's or created by
@@ -246,6 +250,7 @@ impl ContainerEntry {
                 networks: self.networks.0.into_iter().map(attachment).collect::<Result<_, _>>()?,
                 hostname: self.hostname,
                 extra_hosts: self.extra_hosts,
+                links: self.links.into_iter().map(|link| link.read(path)).collect::<Result<_, _>>()?,
                 dns: self.dns,
                 pid_namespace: self.pid_namespace.map_or_else(PidNamespace::default, |choice| choice.0),
             },
@@ -290,6 +295,7 @@ impl From<&ContainerSpec> for ContainerEntry {
             ),
             hostname: options.hostname,
             extra_hosts: options.extra_hosts,
+            links: options.links.into_iter().map(LinkEntry::from).collect(),
             dns: options.dns,
             pid_namespace: unless(options.pid_namespace, &PidNamespace::default()).map(Choice),
         }

@@ -71,6 +71,8 @@ pub struct ContainerOptions {
     pub hostname: Option<String>,
     /// Entries of its hosts file: `NAME:ADDRESS`.
     pub extra_hosts: Vec<String>,
+    /// The names at which it reaches other services.
+    pub links: Vec<super::Link>,
     /// The addresses of its name servers.
     pub dns: Vec<String>,
     /// The PID namespace that it runs in.
@@ -188,6 +190,7 @@ impl ContainerOptions {
             ("hostname", self.hostname.is_some()),
             ("extra_hosts", !self.extra_hosts.is_empty()),
             ("dns", !self.dns.is_empty()),
+            ("links", !self.links.is_empty()),
         ];
         keys.into_iter().find_map(|(key, is_set)| is_set.then_some(key))
     }

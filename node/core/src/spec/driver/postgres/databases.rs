@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{DEFAULT_USER, PostgresSpec};
 use crate::id::SecretName;
+use crate::promotion::Settings;
 use crate::spec::file::SecretEntry;
 use crate::spec::file::read::missing;
 use crate::spec::file::table::table;
@@ -23,8 +24,10 @@ const RESERVED_PREFIXES: [&str; 2] = ["pg_", "muster_"];
 pub type Databases = BTreeMap<String, SecretName>;
 
 table!(
-    /// A database, and its owner: a role of the same name.
+    /// A database, and the role that owns it.
     DatabaseEntry, "database" {
+        /// The name of the role. It may be the superuser, if `superuser_password` is the same secret. Default: the database's name.
+        owner: Option<String>,
         /// The secret with the password of the role. Default: the generated secret `SERVICE-DATABASE-password`.
         password: Option<SecretEntry>,
         /// The secret with the password of a second login role, `NAME_alt`, which acts as the owner; `{}` generates it. Default: no such
@@ -76,13 +79,30 @@ pub(super) fn read_extensions(
     with_extensions.map(|(name, entry)| (name.clone(), entry.extensions.clone())).collect()
 }
 
+pub(super) fn read_owners(entries: &BTreeMap<String, DatabaseEntry>) -> BTreeMap<String, String> {
+    let owners = entries.iter().filter_map(|(name, entry)| Some((name.clone(), entry.owner.clone()?)));
+    owners.filter(|(name, owner)| name != owner).collect()
+}
+
+impl Settings {
+    /// The role that owns a declared database.
+    #[must_use]
+    pub fn owner_of<'a>(&'a self, database: &'a str) -> &'a str {
+        self.owners.get(database).map_or(database, String::as_str)
+    }
+}
+
 pub(super) fn print(spec: &PostgresSpec) -> BTreeMap<String, DatabaseEntry> {
     let secret = |name: &SecretName| SecretEntry { secret: Some(name.clone()) };
     let entry = |(name, password): (&String, &SecretName)| {
         let alternate = spec.alternate_passwords.get(name);
         let alternate_password = alternate.map(|name| AlternateEntry { secret: Some(name.clone()) });
         let extensions = spec.settings.extensions.get(name).cloned().unwrap_or_default();
-        (name.clone(), DatabaseEntry { password: Some(secret(password)), alternate_password, extensions })
+        let owner = spec.settings.owners.get(name).cloned();
+        (
+            name.clone(),
+            DatabaseEntry { owner, password: Some(secret(password)), alternate_password, extensions },
+        )
     };
     spec.databases.iter().map(entry).collect()
 }
@@ -110,7 +130,9 @@ impl PostgresSpec {
         if lines.is_empty() {
             return None;
         }
-        let is_refused = |database: &&str| !lines.iter().any(|line| admits(line, database, database));
+        let is_refused = |database: &&str| {
+            !lines.iter().any(|line| admits(line, database, self.settings.owner_of(database)))
+        };
         self.databases.keys().map(String::as_str).find(is_refused)
     }
 }
@@ -176,7 +198,38 @@ pub(super) fn check(spec: &PostgresSpec, at: &str) -> Result<(), SpecError> {
         }
     }
     check_extensions(spec, at)?;
+    check_owners(spec, at)?;
     check_alternates(spec, at)
+}
+
+fn check_owners(spec: &PostgresSpec, at: &str) -> Result<(), SpecError> {
+    for (database, owner) in &spec.settings.owners {
+        let fail = |problem, remedy| {
+            Err(wrong(format!("{at}.databases.{}.owner", database.escape_debug()), problem, remedy))
+        };
+        let is_superuser = owner == spec.user.as_deref().unwrap_or(DEFAULT_USER);
+        let is_name = (1..=MAX_NAME_BYTES).contains(&owner.len()) && !owner.contains(char::is_control);
+        if !is_name || (is_reserved(spec, owner) && !is_superuser) {
+            return fail("is not a valid name, or is reserved", "use another name of 1 to 63 bytes");
+        }
+        if is_superuser && spec.superuser_password.as_ref() != spec.databases.get(database) {
+            return fail(
+                "is the superuser",
+                "set superuser_password and this database's password to the same secret",
+            );
+        }
+        if spec.alternate_passwords.contains_key(database) {
+            return fail("cannot be combined with alternate_password", "remove one of them");
+        }
+
+        let mut others = spec.databases.keys().filter(|other| *other != database);
+        let is_taken =
+            others.any(|other| spec.settings.owner_of(other) == owner || alternate_role(other) == *owner);
+        if is_taken || !spec.databases.contains_key(database) {
+            return fail("is also the role of another database", "give each database its own role");
+        }
+    }
+    Ok(())
 }
 
 fn check_extensions(spec: &PostgresSpec, at: &str) -> Result<(), SpecError> {

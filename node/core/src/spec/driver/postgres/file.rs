@@ -54,7 +54,7 @@ table!(
         pgbackrest: Option<PgBackRestEntry>,
         /// `true` turns on TLS with certificates that Muster issues and renews. A table names your own files. Default: no TLS.
         tls: Option<TlsKey>,
-        /// The databases to create, each owned by a role of the same name; at most 32. Muster never drops one.
+        /// The databases to create, each with the role that owns it; at most 32. Muster never drops one.
         databases: BTreeMap<String, DatabaseEntry>,
         /// Server parameters, as in `postgresql.conf`; at most 256.
         parameters: BTreeMap<String, Parameter>,
@@ -166,6 +166,7 @@ impl PostgresEntry {
         let pgbackrest = self.pgbackrest.map(|entry| entry.read(at)).transpose()?;
         let copy = CopySettings { rate: self.copy_rate.map(|size| size.0), pgbackrest };
         let extensions = databases::read_extensions(&self.databases);
+        let owners = databases::read_owners(&self.databases);
         let (databases, alternate_passwords) = databases::read(self.databases, at)?;
         Ok(PostgresSpec {
             programs,
@@ -183,7 +184,7 @@ impl PostgresEntry {
             databases,
             alternate_passwords,
             adopt: self.adopt,
-            settings: Settings { parameters, hba: self.hba, copy, extensions },
+            settings: Settings { parameters, hba: self.hba, copy, extensions, owners },
             tls,
             tls_authority,
             archive: self.archive_command.zip(self.restore_command),

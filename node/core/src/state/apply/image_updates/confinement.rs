@@ -76,7 +76,7 @@ fn with_allowed_keys(task: &TaskSpec, container: &ContainerSpec) -> TaskSpec {
         ($from:expr => $type:ident { $($key:ident)* } $rest:expr) => { $type { $($key: $from.$key.clone(),)* ..$rest } };
     }
     let options = keep!(container.options => ContainerOptions {
-        aliases cap_add cap_drop dns extra_hosts hostname labels networks no_new_privileges pid_namespace pids_max read_only
+        aliases cap_add cap_drop dns extra_hosts hostname labels links networks no_new_privileges pid_namespace pids_max read_only
         shm_size_bytes sysctls tmpfs ulimits
     } ContainerOptions::default());
     let container = keep!(container => ContainerSpec {

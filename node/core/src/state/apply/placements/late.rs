@@ -81,7 +81,7 @@ impl State {
             ActionKind::Revoke { generation, target: Some(_) } => {
                 self.is_needed_by_rollout(&action.slot, generation)
             }
-            ActionKind::Abandon { .. } | ActionKind::Keep { .. } => false,
+            ActionKind::Abandon { .. } | ActionKind::Keep { .. } | ActionKind::Update { .. } => false,
         }
     }
 
@@ -114,6 +114,6 @@ fn destination(kind: &ActionKind) -> Option<Target> {
     match *kind {
         ActionKind::Assign(target) => Some(target),
         ActionKind::Revoke { target, .. } => target,
-        ActionKind::Abandon { .. } | ActionKind::Keep { .. } => None,
+        ActionKind::Abandon { .. } | ActionKind::Keep { .. } | ActionKind::Update { .. } => None,
     }
 }

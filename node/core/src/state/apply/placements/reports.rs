@@ -11,6 +11,7 @@ use crate::state::apply::{Applied, Effect};
 use crate::state::crash_loop::CrashReport;
 use crate::state::failover::FailoverCause;
 use crate::state::slot::{Failure, InstanceState, KEPT_FAILURES, Observed, Phase, Placement};
+use crate::state::task_update::UpdateStage;
 use crate::state::{State, features};
 
 impl State {
@@ -116,7 +117,7 @@ impl State {
     ) -> Applied {
         let stale = || Refusal::StaleReport { slot: seen.slot.clone(), node: seen.node };
         let placement = self.held(&seen.slot, seen.generation).map_err(|_| stale())?;
-        if placement.node != seen.node {
+        if placement.node != seen.node || placement.updated() != seen.updated {
             return Err(stale());
         }
         let old = placement.observed.clone();
@@ -125,13 +126,18 @@ impl State {
         let since = if old.state == seen.state && !is_restarted { old.since } else { self.now };
         let observed =
             Observed { state: seen.state, since, restarts: seen.restarts, message: seen.message.clone() };
-        if observed == old {
+        let is_awaited =
+            placement.update.as_ref().is_some_and(|update| update.stage == UpdateStage::Stopping);
+        if observed == old && !is_awaited {
             return Ok(Effect::NONE);
         }
         let before = placement.clone();
         self.observed = self.revision;
         let has_changed = old.state != seen.state || old.restarts != seen.restarts;
-        self.edit_placement(&seen.slot, seen.generation, |p| p.observed = observed);
+        self.edit_placement(&seen.slot, seen.generation, |p| {
+            p.observed = observed;
+            p.update.iter_mut().for_each(|update| update.observe(seen.state));
+        });
         if has_changed {
             events.push(self.observation_event(seen, old.restarts));
         }

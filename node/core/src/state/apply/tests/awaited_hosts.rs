@@ -20,6 +20,7 @@ fn serving(on_quorum_loss: OnQuorumLoss) -> Cluster {
             restarts: 0,
             message: None,
             restarted_for: None,
+            updated: crate::id::Revision(0),
         }));
     }
     cluster

@@ -16,7 +16,16 @@ fn observe(cluster: &mut Cluster, state: InstanceState, restarts: u32) {
     let slot = slot("db", 0);
     let Placement { node, generation, .. } = cluster.current(&slot);
     let (message, restarted_for) = (None, None);
-    let seen = Observation { slot, node, generation, state, restarts, message, restarted_for };
+    let seen = Observation {
+        slot,
+        node,
+        generation,
+        state,
+        restarts,
+        message,
+        restarted_for,
+        updated: crate::id::Revision(0),
+    };
     cluster.must(Command::Observe(seen));
 }
 

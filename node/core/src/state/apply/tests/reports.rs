@@ -74,6 +74,7 @@ fn an_observation_emits_an_event_if_state_or_restart_count_changes() {
         restarts,
         message: message.map(str::to_owned),
         restarted_for: None,
+        updated: crate::id::Revision(0),
     };
     let started = cluster.now.plus(Duration::from_secs(1));
     let (restarted, running) = (started.plus(Duration::from_secs(2)), started.plus(Duration::from_secs(3)));

@@ -111,6 +111,7 @@ fn the_pause_reason_includes_the_exit_status() {
         restarts: 1,
         message: None,
         restarted_for: Some("task server ended with status 3".to_owned()),
+        updated: crate::id::Revision(0),
     };
     let events = cluster.events_of(Command::Observe(seen));
     let why = "task server ended with status 3";
@@ -237,7 +238,16 @@ fn runs(cluster: &mut Cluster, id: &SlotId) {
     let Placement { node, generation, .. } = cluster.current(id);
     let (slot, state, restarts) = (id.clone(), InstanceState::Running, 0);
     let (message, restarted_for) = (None, None);
-    let seen = Observation { slot, node, generation, state, restarts, message, restarted_for };
+    let seen = Observation {
+        slot,
+        node,
+        generation,
+        state,
+        restarts,
+        message,
+        restarted_for,
+        updated: crate::id::Revision(0),
+    };
     cluster.must(Command::Observe(seen));
     cluster.wait(60);
 }

@@ -39,7 +39,16 @@ impl Trial {
         let Placement { node, generation, .. } = self.cluster.current(&self.id);
         let slot = self.id.clone();
         let (message, restarted_for) = (None, None);
-        let seen = Observation { slot, node, generation, state, restarts, message, restarted_for };
+        let seen = Observation {
+            slot,
+            node,
+            generation,
+            state,
+            restarts,
+            message,
+            restarted_for,
+            updated: crate::id::Revision(0),
+        };
         self.cluster.must(Command::Observe(seen));
         self.cluster.state.services[&self.id.service].is_paused()
     }

@@ -51,7 +51,7 @@ impl Round {
             let mut result = round.provide(&mut session, role, found, applied.contains(role)).await;
             if result.is_err() {
                 failed = Some(&role.database);
-            } else if role.name == role.database {
+            } else if role.is_owner {
                 result = round.provide_contents(layout, role, found).await;
             }
             if let Err(error) = result {
@@ -78,14 +78,19 @@ impl Round {
                 "its secret is not a password; store one line of text in it".to_owned(),
             ));
         };
-        if found.role.as_ref().is_some_and(|it| it.is_superuser) {
+        // The spec allows the superuser only as a named owner, whose password is then that of `superuser_password`.
+        let is_superuser = found.role.as_ref().is_some_and(|it| it.is_superuser);
+        if is_superuser && (!role.is_owner || role.name == role.database) {
             return Err(Error::Failed("the role is a superuser; use another name in databases".to_owned()));
         }
-        let (is_owner, record) = (role.name == role.database, expected_record(found));
+        let (is_owner, record) = (role.is_owner, expected_record(role, found));
         if is_owner && found.record != Some(record) {
             self.change(session, &record.statement(&role.database)).await?;
         }
-        self.provide_role(session, role, password, found.role.as_ref(), was_applied).await?;
+        if !is_superuser {
+            self.provide_role(session, role, password, found.role.as_ref(), was_applied).await?;
+        }
+        let role_identifier = escape_identifier(&role.name);
         let (database, identifier) = (&role.database, escape_identifier(&role.database));
         if found.is_closed && is_owner {
             self.report(format!(
@@ -101,7 +106,7 @@ impl Round {
             _ if !is_owner => {}
             (None, Record::Pending) => {
                 // Any session in the default template would make this fail.
-                let statement = format!("CREATE DATABASE {identifier} OWNER {identifier} TEMPLATE template0");
+                let statement = format!("CREATE DATABASE {identifier} OWNER {role_identifier} TEMPLATE template0");
                 session.rows_within(&statement, CHECKPOINT_TIME).await?;
                 self.change(session, &Record::Created.statement(database)).await?;
                 log_line(format_args!("created the database {database}"));
@@ -109,12 +114,12 @@ impl Round {
             (None, Record::Created) => {
                 let message = format!(
                     "the database {database} no longer exists, and is not replaced by an empty one; restore it, run CREATE DATABASE \
-                     {identifier} OWNER {identifier} for an empty one, or remove it from databases"
+                     {identifier} OWNER {role_identifier} for an empty one, or remove it from databases"
                 );
                 self.findings.push(Finding::new(kind::DATABASE_MISSING, message));
             }
-            (Some(owner), _) if owner != database => self.report(format!(
-                "the database {database} belongs to the role {}; run ALTER DATABASE {identifier} OWNER TO {identifier}",
+            (Some(owner), _) if *owner != role.name => self.report(format!(
+                "the database {database} belongs to the role {}; run ALTER DATABASE {identifier} OWNER TO {role_identifier}",
                 owner.escape_debug()
             )),
             (Some(_), _) => {}
@@ -124,7 +129,7 @@ impl Round {
 
     /// The connection is closed at once, because it would delay `DROP DATABASE` and `ALTER DATABASE ... RENAME`.
     async fn provide_contents(&mut self, layout: &Layout, owner: &Role, found: &Found) -> Result<(), Error> {
-        let exists = found.owner.is_some() || expected_record(found) == Record::Pending;
+        let exists = found.owner.is_some() || expected_record(owner, found) == Record::Pending;
         if !exists || found.is_closed {
             return Ok(());
         }
@@ -132,7 +137,7 @@ impl Round {
         let mut session = layout.session().in_database(&owner.database);
         contents::create_extensions(&mut session, owner).await?;
         // Another owner of the database is reported first.
-        if found.owner.as_ref() == Some(&owner.database) {
+        if found.owner.as_ref() == Some(&owner.name) {
             // A full server or a concurrent DROP is no difference from the declaration, and the next round repeats this.
             match contents::find_unusable_tables(&mut session, owner).await {
                 Ok(Some(message)) => self.report(message),
@@ -185,7 +190,7 @@ impl Round {
                 "the password of the role {name} has expired; run ALTER ROLE {identifier} VALID UNTIL 'infinity'"
             ));
         }
-        if *name != role.database && !found.is_some_and(|it| it.acts_as_owner) {
+        if !role.is_owner && !found.is_some_and(|it| it.acts_as_owner) {
             let (owner, literal) = (escape_identifier(&role.database), escape_literal(&role.database));
             statements
                 .push(format!("GRANT {owner} TO {identifier}; ALTER ROLE {identifier} SET role = {literal}"));
@@ -222,9 +227,10 @@ impl Round {
     }
 }
 
-/// Release 0.4.0 stores no record, but comments on a role immediately before it creates the database.
-fn expected_record(found: &Found) -> Record {
-    let has_comment = found.role.as_ref().is_some_and(|role| role.comment.starts_with(COMMENT));
+/// Release 0.4.0 stores no record, but comments on a role immediately before it creates the database of the same name.
+fn expected_record(role: &Role, found: &Found) -> Record {
+    let has_comment = role.name == role.database
+        && found.role.as_ref().is_some_and(|role| role.comment.starts_with(COMMENT));
     match found.record {
         _ if found.owner.is_some() => Record::Created,
         Some(record) => record,

@@ -3,7 +3,10 @@
 
 mod address;
 mod container;
+mod deploy;
 mod dotenv;
+mod extension;
+mod files;
 mod interpolate;
 mod load;
 mod member;
@@ -20,15 +23,18 @@ mod tests;
 mod values;
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use muster_commands::cli::compose::ComposeOptions;
+use muster_core::spec::ServiceSpec;
 use muster_core::spec::driver::container::Engine;
 use muster_core::spec::file::Choice;
 
 use super::{ImportError, Imported, Part, shell_quoted};
+pub use deploy::{Build, Deployment, PROJECT_LABEL};
 use interpolate::Variables;
 use load::Project;
+pub use load::is_project;
 use member::Member;
 use networks::Networks;
 use notes::{NOT_CONVERTED, Notes};
@@ -38,6 +44,52 @@ use values::{Table, items};
 
 /// The maximum number of services in a project.
 const MAX_CONTAINERS: usize = 256;
+
+/// Converts the project of these files for production. Later files override earlier ones. `env_files` replace `.env`, and
+/// `existing` has the services of the cluster.
+///
+/// # Errors
+/// If the project is invalid, or has a setting that cannot work.
+pub fn deployment(
+    sources: &[String],
+    env_files: &[PathBuf],
+    existing: &[ServiceSpec],
+) -> Result<Deployment, ImportError> {
+    let source = sources.first().map_or("", String::as_str);
+    let invalid = |problem| ImportError::Invalid { source_name: source.to_owned(), problem };
+    let unread = |error| ImportError::Read { source_name: source.to_owned(), source: error };
+    let directory = std::env::current_dir().map_err(unread)?;
+    let paths: Vec<PathBuf> = sources.iter().map(|source| normalize::absolute(source, &directory)).collect();
+
+    let project = load::project_of(&paths, env_files, Variables::of_shell()).map_err(invalid)?;
+    let folder = paths.first().and_then(|path| path.parent()).unwrap_or(&directory);
+    deploy::convert(project, folder, existing).map_err(invalid)
+}
+
+/// The result of `service import` for a project with `x-muster`: the services that `apply` would create.
+fn import_deployment(source: &str, deployment: Deployment, disable: String) -> Imported {
+    let mut notes = vec![format!(
+        "'musterctl service apply -f {}' also performs the following steps",
+        shell_quoted(source)
+    )];
+    let build = |it: &Build| {
+        format!(
+            "run before 'apply': docker build --tag {0} {1} && musterctl image push {0}",
+            it.image,
+            shell_quoted(&it.context)
+        )
+    };
+    notes.extend(deployment.builds.iter().map(build));
+    notes.extend(
+        deployment
+            .secrets
+            .iter()
+            .map(|(name, _)| format!("run before 'apply': musterctl secret create {name}")),
+    );
+    notes.extend(deployment.data_moves.iter().flat_map(|advice| advice.lines().map(str::to_owned)));
+    notes.extend(deployment.warnings);
+    Imported { source: source.to_owned(), disable, notes, services: deployment.services }
+}
 
 /// Converts the project of the file `source`, which is in `folder` and has the content `file`. `node` has its data.
 pub fn import(
@@ -51,13 +103,30 @@ pub fn import(
     let unsuited = |problem| ImportError::Options { source_name: source.to_owned(), problem };
     let path = folder.join(Path::new(source).file_name().unwrap_or_default());
     let mut project = load::project(&path, file, Variables::of_shell()).map_err(invalid)?;
+    let disable = match project.files.as_slice() {
+        [_] => format!("docker compose -f {} down", shell_quoted(source)),
+        _ => format!("cd {} && docker compose down", shell_quoted(&folder.display().to_string())),
+    };
+    if extension::is_used(&project.model) && !options.is_given() {
+        return Ok(import_deployment(
+            source,
+            deploy::convert(project, folder, &[]).map_err(invalid)?,
+            disable,
+        ));
+    }
+
     let mut notes = Notes::default();
     notes.add("Podman or Docker must be installed on every host that may run these services");
     notes.add("each start creates a new container: data outside of volumes is lost at every restart");
     let storage = Storage::read(&mut project, &mut notes);
     let networks = Networks::read(&mut project.model, &mut notes);
     let mut members = members(&mut project, &storage, &networks, &mut notes).map_err(invalid)?;
-    let origin = Origin { storage: &storage, project: &project.name, folder };
+    let origin = Origin { storage: &storage, project: &project.name, folder, surroundings: folder };
+    if !options.replicate.is_empty() {
+        members
+            .iter_mut()
+            .for_each(|member| replicate::embed_writable_files(member, &options.replicate, &origin));
+    }
     let plan = (!options.replicate.is_empty()).then(|| Plan::new(&members, &options.replicate, &origin));
     let plan = plan.transpose().map_err(unsuited)?;
     if let Some(plan) = &plan {
@@ -84,10 +153,6 @@ pub fn import(
             pin::to_data(part, node);
         }
     }
-    let disable = match project.files.as_slice() {
-        [_] => format!("docker compose -f {} down", shell_quoted(source)),
-        _ => format!("cd {} && docker compose down", shell_quoted(&folder.display().to_string())),
-    };
     describe(project, &mut notes);
     let all = notes.0.iter().chain(services.iter().flat_map(|part| &part.notes));
     match all.filter(|note| note.contains(NOT_CONVERTED)).count() {

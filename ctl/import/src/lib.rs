@@ -14,6 +14,8 @@ use muster_core::spec::file::{
 };
 use muster_core::spec::{ServiceSpec, delegate};
 
+pub use compose::{Build, Deployment, PROJECT_LABEL, deployment};
+
 mod compose;
 mod credential;
 mod crontab;
@@ -132,6 +134,12 @@ pub fn needs_local_node(source: &str) -> bool {
 fn with_node(source: &str) -> Option<(&str, &str)> {
     let is_split = is_compose(source) && !Path::new(source).exists();
     source.split_once('=').filter(|(node, _)| is_split && NodeName::new(node).is_ok())
+}
+
+/// Whether a file belongs to a Compose project, and is no service file in YAML.
+#[must_use]
+pub fn is_compose_file(source: &str) -> bool {
+    is_compose(source) && compose::is_project(Path::new(source))
 }
 
 fn is_compose(source: &str) -> bool {

@@ -192,7 +192,7 @@ fn no_two_services_of_a_file_have_the_same_name() {
         path.display().to_string()
     };
     let (a, b) = (
-        write("a.yaml", "services: {db: {image: b}}\n"),
+        write("a.yaml", "name: db\nservices: {db: {image: b}}\n"),
         write("db.service", "[Service]\nExecStart=/bin/a\n"),
     );
     assert_eq!(

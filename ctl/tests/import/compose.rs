@@ -6,8 +6,9 @@ use crate::Sources;
 
 fn project(volume: &str) -> Sources {
     let nfs = "{driver_opts: {type: nfs, o: addr=192.0.2.7, device: ':/e'}}";
-    let text =
-        format!("services: {{db: {{image: d, volumes: [{volume}]}}}}\nvolumes: {{data: , nas: {nfs}}}\n");
+    let text = format!(
+        "name: db\nservices: {{db: {{image: d, volumes: [{volume}]}}}}\nvolumes: {{data: , nas: {nfs}}}\n"
+    );
     Sources::new(&[("compose.yaml", text)])
 }
 
@@ -103,7 +104,7 @@ fn a_replicated_project_has_published_ports_or_a_virtual_ip() {
     let with_vip = shop().import(&["n3=compose.yaml", "--replicate=1G", "--vip=10.0.0.50"]);
     let shop = with_vip.service("shop");
     assert_eq!((&shop["port"], &shop["task"][3]["vip"]), (&Value::Null, &json!({"address": "10.0.0.50"})));
-    assert_eq!(with_vip.service("edge")["port"][0]["publish"], 443);
+    assert_eq!(with_vip.service("shop-edge")["port"][0]["publish"], 443);
     assert!(!with_vip.text.contains("udp does not fail over"));
 }
 
@@ -111,7 +112,7 @@ fn a_replicated_project_has_published_ports_or_a_virtual_ip() {
 fn data_that_cannot_be_replicated_is_an_error() {
     let many: Vec<String> = (0..9).map(|number| format!("'/srv/{number}:/{number}'")).collect();
     for (volumes, option, expected) in [
-        ("'./compose.yaml:/conf'", "1G", "is not a data directory"),
+        ("'./compose.yaml:/conf'", "./compose.yaml=1G", "is not a data directory"),
         ("'data:/data'", "date=1G", "no volume or directory 'date'; use one of: "),
         ("'data:/data', '/srv/a:/a'", "data=1G", "/srv/a has no size"),
         ("'data:/srv', '/srv/conf:/conf:ro'", "1G", "would be taken for a part of the volume at /srv"),

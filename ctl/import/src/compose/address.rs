@@ -56,7 +56,7 @@ fn add_vip(part: &mut Part, address: IpAddr) {
 }
 
 /// Replaces the containers' mappings with automatic ports, because the load balancer needs the published port on every node.
-fn publish(part: &mut Part) {
+pub fn publish(part: &mut Part) {
     let entry = &mut part.entry;
     let has_several = entry.task.iter().filter(|task| task.container.is_some()).count() > 1;
     for task in &mut entry.task {
@@ -76,7 +76,8 @@ fn publish(part: &mut Part) {
     let list: Vec<String> = published.iter().map(u16::to_string).collect();
     part.notes.push(format!(
         "changed: every node accepts connections on port {}, and the containers see a node's address instead of the client's; \
-         to keep client addresses, use --vip",
+         to keep client addresses, use --vip; after 'musterctl setup', the port is open only on private addresses \
+         (balancer.listen)",
         list.join(", ")
     ));
 }
@@ -93,16 +94,21 @@ fn add_port(named: &mut Vec<PortEntry>, port: PublishedPort, task: Option<&TaskN
     if named.len() >= MAX_NAMED_PORTS {
         return false;
     }
-    let (container_port, task) = (Some(port.inside), task.cloned());
-    let same = named.iter().find(|known| known.container_port == container_port && known.task == task);
-    let target = match same.and_then(|known| known.name.clone()) {
-        Some(name) => PortEntry { port: Some(HostPort::SharedWith(name)), ..PortEntry::default() },
-        None => PortEntry { port: Some(HostPort::Automatic), container_port, task, ..PortEntry::default() },
-    };
+    let target = automatic_port(named, port.inside, task);
     named.push(PortEntry {
         name: Some(format!("tcp-{}", port.outside)),
         publish: Some(port.outside),
         ..target
     });
     true
+}
+
+/// An automatic port that leads to a container's port. It shares the number of an earlier one that does.
+pub fn automatic_port(earlier: &[PortEntry], inside: u16, task: Option<&TaskName>) -> PortEntry {
+    let (container_port, task) = (Some(inside), task.cloned());
+    let same = earlier.iter().find(|known| known.container_port == container_port && known.task == task);
+    match same.and_then(|known| known.name.clone()) {
+        Some(name) => PortEntry { port: Some(HostPort::SharedWith(name)), ..PortEntry::default() },
+        None => PortEntry { port: Some(HostPort::Automatic), container_port, task, ..PortEntry::default() },
+    }
 }

@@ -142,7 +142,7 @@ fn program(container: &mut ContainerEntry, table: &mut Table, notes: &mut Notes)
 
 /// Splits a command line as Compose does: with quotes and backslashes, but without comments. Compose ignores everything after an
 /// unquoted shell operator; such a line is not converted.
-fn split_words(line: &str) -> Option<Vec<String>> {
+pub fn split_words(line: &str) -> Option<Vec<String>> {
     let (mut words, mut word, mut quote, mut chars) = (Vec::new(), None::<String>, None, line.chars());
     while let Some(c) = chars.next() {
         match (quote, c) {

@@ -62,7 +62,38 @@ pub fn project(path: &Path, content: &str, mut variables: Variables) -> Result<P
     add_env_file(&directory.join(".env"), &mut variables)?;
     let files = files_of(path, directory, &mut variables)?;
     let parse_file = |file: &PathBuf| if file == path { parse(content) } else { parse_at(file) };
-    let documents: Vec<Value> = files.iter().map(parse_file).collect::<Result<_, _>>()?;
+    let documents = files.iter().map(parse_file).collect::<Result<_, _>>()?;
+    merged_project(files, documents, directory, variables)
+}
+
+/// Loads the project of these files. A single one brings its override file, and `env_files` replace `.env`.
+pub fn project_of(
+    paths: &[PathBuf],
+    env_files: &[PathBuf],
+    mut variables: Variables,
+) -> Result<Project, String> {
+    let directory = paths.first().and_then(|path| path.parent()).unwrap_or(Path::new("/"));
+    if env_files.is_empty() {
+        add_env_file(&directory.join(".env"), &mut variables)?;
+    }
+    for file in env_files.iter().rev() {
+        if !file.is_file() {
+            return Err(format!("--env-file {}: no such file", file.display()));
+        }
+        add_env_file(file, &mut variables)?;
+    }
+
+    let files = if let [only] = paths { files_of(only, directory, &mut variables)? } else { paths.to_vec() };
+    let documents = files.iter().map(|file| parse_at(file)).collect::<Result<_, _>>()?;
+    merged_project(files, documents, directory, variables)
+}
+
+fn merged_project(
+    files: Vec<PathBuf>,
+    documents: Vec<Value>,
+    directory: &Path,
+    mut variables: Variables,
+) -> Result<Project, String> {
     let declared = documents.iter().rev().find_map(|document| text(document.get("name")?));
     let name = match variables.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty()) {
         Some(name) => name,
@@ -122,6 +153,15 @@ fn parse(content: &str) -> Result<Value, String> {
     } else {
         Err("not a Compose file: the top level is not a mapping".to_owned())
     }
+}
+
+/// Whether a file is YAML with the top-level key `services` or `include`.
+pub fn is_project(path: &Path) -> bool {
+    let has_key =
+        |text: &str, key: &str| text.lines().any(|line| line.replace(['"', '\''], "").starts_with(key));
+    read(path).is_ok_and(|text| {
+        (has_key(&text, "services:") || has_key(&text, "include:")) && !has_key(&text, "service:")
+    })
 }
 
 fn parse_at(path: &Path) -> Result<Value, String> {

@@ -1,10 +1,13 @@
 //! Converts one Compose service to a task, and collects the settings that concern the whole Muster service.
 
+mod names;
+
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_core::id::TaskName;
 use muster_core::spec::Restart;
-use muster_core::spec::driver::container::PublishedPort;
+use muster_core::spec::driver::container::{Protocol, PublishedPort};
 use muster_core::spec::duration::Time;
 use muster_core::spec::file::{Choice, CommandEntry, HealthEntry, ModeName, ResourcesEntry, TaskEntry};
 use muster_core::spec::task::DEFAULT_START_TIMEOUT;
@@ -12,6 +15,7 @@ use serde_yaml_ng::Value;
 
 use super::super::service_name;
 use super::container;
+use super::extension::Extension;
 use super::networks::Networks;
 use super::notes::Notes;
 use super::storage::Storage;
@@ -29,6 +33,7 @@ pub enum Condition {
 }
 
 /// One Compose service.
+#[derive(Clone)]
 pub struct Member {
     pub name: String,
     pub mode: ModeName,
@@ -41,6 +46,9 @@ pub struct Member {
     pub links: Vec<(String, String)>,
     /// Whether it is known to listen on a port.
     pub listens: bool,
+    /// The TCP ports in it that `expose` and `ports` name.
+    pub ports: BTreeSet<u16>,
+    pub extension: Extension,
     pub notes: Notes,
 }
 
@@ -53,14 +61,21 @@ impl Member {
         networks: &Networks,
     ) -> Result<Self, String> {
         let mut notes = Notes::default();
+        let extension = Extension::take(&name, &mut table)?;
         let mut deploy = table.table("deploy");
         let mut resources = deploy.table("resources");
         let (mut limits, mut reservations) = (resources.table("limits"), resources.table("reservations"));
         let (mode, count) = mode(&mut table, &mut deploy);
+        let unmapped = unmapped_ports(&table);
         let mut container =
             container::read(&mut table, &mut limits, &format!("{project}-{name}"), &mut notes);
         let ports: Vec<PublishedPort> = container.ports.iter().filter_map(|port| port.parse().ok()).collect();
-        let listens = !(table.convert("expose", items).unwrap_or_default().is_empty() && ports.is_empty());
+        let exposed = table.convert("expose", items).unwrap_or_default();
+        let listens = !(exposed.is_empty() && ports.is_empty());
+        let mut inside: BTreeSet<u16> =
+            exposed.iter().filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect();
+        inside.extend(unmapped);
+        inside.extend(ports.iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.inside));
         let memory = table.convert("mem_reservation", size).max(reservations.convert("memory", size));
         let reserved = ResourcesEntry {
             cpu_millis: reservations.convert("cpus", millis).unwrap_or_default(),
@@ -101,6 +116,8 @@ impl Member {
             depends_on,
             links,
             listens,
+            ports: inside,
+            extension,
             notes,
         })
     }
@@ -137,6 +154,12 @@ fn host_names<'a>(words: &'a [&'a str]) -> impl Iterator<Item = &'a str> {
         let address = marked.or(is_host.then_some(word))?.split('/').next()?;
         address.rsplit(['@', '=']).next()?.split(':').next()
     })
+}
+
+/// The entries of `ports` that name no port of the host.
+fn unmapped_ports(table: &Table) -> Vec<u16> {
+    let lists = table.0.iter().filter(|(key, _)| key == "ports").filter_map(|(_, ports)| ports.as_sequence());
+    lists.flatten().filter_map(|port| text(port)?.parse().ok()).collect()
 }
 
 fn mode(table: &mut Table, deploy: &mut Table) -> (ModeName, Option<u32>) {
@@ -211,8 +234,8 @@ fn restart(table: &mut Table, deploy: &mut Table, notes: &mut Notes) -> Option<C
     let (own, deployed) = (table.convert("restart", read), policy.convert("condition", read));
     deploy.put_back("restart_policy", policy);
     let Some((restart, has_limit)) = deployed.or(own) else {
-        notes.add("restart is not set: Muster restarts a container when it exits; set restart = \"never\" to prevent that");
-        return None;
+        notes.add("restart is not set: Muster restarts the container if it fails; set restart = \"never\" to prevent that");
+        return Some(Choice(Restart::OnFailure));
     };
     if has_limit {
         notes.lose("the retry limit of restart", "see attempts in [service.restart]");

@@ -30,7 +30,7 @@ impl Networks {
     /// Takes the networks and host names of the Compose service `name` out of `table`.
     pub fn attach(&self, name: &str, table: &mut Table, container: &mut ContainerEntry, notes: &mut Notes) {
         container.aliases.extend(table.convert("container_name", text).into_iter().chain([name.to_owned()]));
-        container.hostname = table.convert("hostname", text);
+        container.hostname = table.convert("hostname", text).filter(|name| !name.is_empty());
         container.extra_hosts = table.convert("extra_hosts", extra_hosts).unwrap_or_default();
         let servers =
             |value: &Value| items(value).filter(|all| all.iter().all(|one| one.parse::<IpAddr>().is_ok()));

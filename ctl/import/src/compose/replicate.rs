@@ -10,6 +10,7 @@ use muster_core::spec::local_data::HostVolume;
 use muster_core::spec::volume::MAX_VOLUMES;
 
 use super::super::{Part, service_name, shell_quoted};
+use super::files;
 use super::member::Member;
 use super::notes::Notes;
 use super::storage::{self, Storage};
@@ -30,6 +31,8 @@ pub struct Origin<'a> {
     pub storage: &'a Storage,
     pub project: &'a str,
     pub folder: &'a Path,
+    /// A further directory that is left out of the names of volumes.
+    pub surroundings: &'a Path,
 }
 
 impl Origin<'_> {
@@ -44,7 +47,8 @@ impl Origin<'_> {
         source: &str,
         taken: &BTreeMap<String, (VolumeName, Size)>,
     ) -> Result<VolumeName, String> {
-        let short = match Path::new(source).strip_prefix(self.folder) {
+        let path = Path::new(source);
+        let short = match path.strip_prefix(self.folder).or_else(|_| path.strip_prefix(self.surroundings)) {
             Ok(relative) => relative.to_str().unwrap_or_default(),
             Err(_) => source.strip_prefix(&format!("{}_", self.project)).unwrap_or(source),
         };
@@ -73,7 +77,25 @@ fn is_file(source: &str) -> bool {
     source.starts_with('/') && Path::new(source).metadata().is_ok_and(|metadata| !metadata.is_dir())
 }
 
+/// Stores the writable files of a container with its service, unless an option names them. A volume can hold only directories.
+pub fn embed_writable_files(member: &mut Member, options: &[Replicate], origin: &Origin<'_>) {
+    for bind in files::binds(member).iter().filter(|bind| bind.is_writable && bind.source.is_file()) {
+        let source = bind.source.display().to_string();
+        let is_named =
+            options.iter().flat_map(|option| &option.source).any(|given| origin.is_named(&source, given));
+        // `Plan::new` reports a file that is too large.
+        if !is_named && bind.embed(member).is_ok() {
+            member.notes.add(files::read_only_note(bind));
+        }
+    }
+}
+
 impl Plan {
+    /// Each source, with its volume.
+    pub fn sources(&self) -> impl Iterator<Item = (&str, &VolumeName)> {
+        self.volumes.iter().map(|(source, (name, _))| (source.as_str(), name))
+    }
+
     /// Selects all named volumes, the directories that a container can write to, and the sources that `options` names.
     pub fn new(members: &[Member], options: &[Replicate], origin: &Origin<'_>) -> Result<Self, String> {
         let mut sources = BTreeMap::<&str, bool>::new();

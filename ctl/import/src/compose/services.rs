@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use muster_core::spec::driver::container::AttachmentEntry;
-use muster_core::spec::file::{Choice, ModeName, PlacementEntry, ServiceEntry};
+use muster_core::spec::file::{Choice, ModeName, ServiceEntry};
 use muster_core::spec::{Enforcement, Restart};
 
 use super::super::{Part, service, service_name};
@@ -12,37 +12,55 @@ use super::member::{Condition, Member};
 use super::notes::Notes;
 
 pub fn group(mut all: Vec<Member>, project: &str) -> Result<Vec<Part>, String> {
-    apply_dependencies(&mut all);
-    break_deadlocks(&mut all);
+    order_starts(&mut all);
     let (together, alone): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|member| member.mode == ModeName::Exclusive);
-    let common = match together.as_slice() {
-        [only] => only.name.clone(),
-        _ => project.to_owned(),
+    let separate_names: BTreeSet<String> = alone.iter().map(|member| member.name.clone()).collect();
+    let service_of = |name: &String| {
+        if separate_names.contains(name) { format!("{project}-{name}") } else { project.to_owned() }
     };
-    let separate: BTreeSet<String> = alone.iter().map(|member| member.name.clone()).collect();
+    let renamed = |name: &str| {
+        format!("Muster 0.5.0 named this service {name}; to update such a service, restore that name here")
+    };
+
     let mut parts = Vec::new();
     if !together.is_empty() {
-        parts.push(joined(&common, in_order(together), &separate)?);
+        let earlier_name =
+            if let [only] = together.as_slice() { only.name.clone() } else { project.to_owned() };
+        let mut part = joined(project, in_order(together), &separate_names)?;
+        part.notes.extend((earlier_name != project).then(|| renamed(&earlier_name)));
+        parts.push(part);
     }
     for mut member in alone {
-        simplify_networks(&mut member);
-        let needed =
-            member.depends_on.iter().map(|(name, _)| if separate.contains(name) { name } else { &common });
-        let after: BTreeSet<_> = needed.map(|name| service_name(name)).collect::<Result<_, _>>()?;
+        let needed = member.depends_on.iter().map(|(name, _)| service_name(&service_of(name)));
+        let after: BTreeSet<_> = needed.collect::<Result<_, _>>()?;
         let advice = "this service has several instances; give it a [[service.port]], and use Muster's DNS or load balancer";
         member.notes.lose("the host names of the project", advice);
-        let entry = ServiceEntry {
-            count: member.count,
-            stop_timeout: member.stop_timeout,
-            placement: PlacementEntry { after: after.into_iter().collect(), ..PlacementEntry::default() },
-            resources: member.resources,
-            task: vec![member.task],
-            ..service(&member.name, member.mode)?
-        };
-        parts.push(Part { entry, notes: member.notes.0 });
+        member.notes.add(renamed(&member.name));
+        let mut part = separate(&service_of(&member.name), member)?;
+        part.entry.placement.after = after.into_iter().collect();
+        parts.push(part);
     }
     Ok(parts)
+}
+
+/// Finds the setup steps, and removes the waits that would never end.
+pub fn order_starts(all: &mut [Member]) {
+    apply_dependencies(all);
+    break_deadlocks(all);
+}
+
+/// The service of one container that may have several instances.
+pub fn separate(name: &str, mut member: Member) -> Result<Part, String> {
+    simplify_networks(&mut member);
+    let entry = ServiceEntry {
+        count: member.count,
+        stop_timeout: member.stop_timeout,
+        resources: member.resources,
+        task: vec![member.task],
+        ..service(name, member.mode)?
+    };
+    Ok(Part { entry, notes: member.notes.0 })
 }
 
 /// Changes each container according to the containers that depend on it.
@@ -100,7 +118,7 @@ fn break_deadlocks(all: &mut [Member]) {
 }
 
 /// Puts each container after its dependencies, and lists them in `after`.
-fn in_order(mut left: Vec<Member>) -> Vec<Member> {
+pub fn in_order(mut left: Vec<Member>) -> Vec<Member> {
     let mut sorted: Vec<Member> = Vec::new();
     while !left.is_empty() {
         let is_waiting = |name: &String| left.iter().any(|other| other.name == *name);
@@ -136,7 +154,8 @@ fn simplify_networks(member: &mut Member) {
     }
 }
 
-fn joined(name: &str, mut members: Vec<Member>, separate: &BTreeSet<String>) -> Result<Part, String> {
+/// The exclusive service of these containers.
+pub fn joined(name: &str, mut members: Vec<Member>, separate: &BTreeSet<String>) -> Result<Part, String> {
     let mut entry = service(name, ModeName::Exclusive)?;
     let (mut notes, is_one) = (Notes::default(), members.len() == 1);
     if is_one {

@@ -293,7 +293,7 @@ fn driver_options(options: &Value) -> Option<Volume> {
     Some(Volume::Nfs(device, kept.chain(version).chain(["sync"]).collect::<Vec<_>>().join(",")))
 }
 
-fn secret_name(name: &str) -> Option<SecretName> {
+pub fn secret_name(name: &str) -> Option<SecretName> {
     SecretName::new(service_name(name).ok()?.as_str()).ok()
 }
 

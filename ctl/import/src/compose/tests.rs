@@ -33,7 +33,7 @@ volumes: {data: {}}
 "#,
     );
     let [db, web] = &services[..] else { panic!("{printed}") };
-    assert_eq!((db.name.as_str(), db.stop_timeout.as_secs()), ("db", 60));
+    assert_eq!((db.name.as_str(), db.stop_timeout.as_secs()), ("shop", 60));
     assert_eq!(
         db.containers().next().unwrap().volumes,
         ["shop_data:/data", "/nonexistent/shop/init:/init:ro"]
@@ -41,7 +41,7 @@ volumes: {data: {}}
     let container = web.containers().next().unwrap();
     assert_eq!((container.image.as_str(), container.cpu_max_percent), ("localhost/shop-web", Some(50)));
     assert_eq!((web.mode, web.resources.memory_mib), (Mode::Replicated { count: 3 }, 256));
-    assert_eq!((web.placement.after[0].as_str(), &web.ports), ("db", &[8080, 8443].into()));
+    assert_eq!((web.placement.after[0].as_str(), &web.ports), ("shop", &[8080, 8443].into()));
     for note in
         ["docker compose -f compose.yaml down", "not converted: build=", "STARTS EMPTY", "several instances"]
     {
@@ -65,7 +65,7 @@ secrets: {db_word: {file: ./word.txt}}
     );
     let [shop] = &services[..] else { panic!("{printed}") };
     let tasks: Vec<_> = shop.tasks.iter().map(|task| (task.name.as_str(), task.restart)).collect();
-    assert_eq!(tasks, [("db", Restart::Always), ("migrate", Restart::Once), ("web", Restart::Always)]);
+    assert_eq!(tasks, [("db", Restart::OnFailure), ("migrate", Restart::Once), ("web", Restart::OnFailure)]);
     let shell = ["/bin/sh", "-c", "healthcheck.sh --connect"].map(str::to_owned).to_vec();
     assert_eq!(shop.tasks[0].health.as_ref().unwrap().check, Check::Exec(shell));
     for note in [

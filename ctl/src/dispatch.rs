@@ -4,15 +4,17 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 
+use muster_commands::cli::image::ImageVerb;
 use muster_commands::cli::service::ServiceVerb;
 use muster_commands::cli::{Cli, Verb};
 use muster_commands::client::{WriteState, refused_logins};
 use muster_commands::command;
+use muster_commands::context::{self, Environment};
 use muster_commands::exit::Exit;
 use muster_commands::failure::Failure;
 use muster_commands::output::Printer;
 
-use crate::{local_node, man, relay, service_import, setup, ui};
+use crate::{compose, image, local_node, man, relay, service_import, setup, ui};
 
 /// Runs the command. Ctrl-C interrupts it at any point.
 pub async fn run(cli: Cli) -> Exit {
@@ -59,6 +61,11 @@ fn interrupted(writes: WriteState) -> &'static str {
 }
 
 async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Result<Exit, Failure> {
+    let project = if let Verb::Service { verb } = &cli.verb { compose::project_files(verb)? } else { None };
+    let is_compose = project.is_some();
+    if let (Some(files), Verb::Service { verb: ServiceVerb::Validate(_) }) = (project, &cli.verb) {
+        return compose::validate(files, out);
+    }
     // These subcommands must work without a usable context.
     if let Some(result) = command::without_cluster(&cli, out) {
         return result;
@@ -67,6 +74,9 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
         return relay::relay(&cli.global.endpoint, tls);
     }
     let yes = cli.global.yes;
+    let (given, context_name) = (cli.global.endpoint.clone(), cli.global.context.clone());
+    let endpoints =
+        || context::target(&given, context_name.as_deref(), &Environment::read()).map(|it| it.endpoints);
     let connect = || command::connect(cli.global, out, writes);
     match cli.verb {
         Verb::Version => out.put(&crate::definition().render_long_version()).map(|()| Exit::Done),
@@ -79,6 +89,14 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
                 String::new()
             };
             service_import::import(&sources, &crontab, &compose, &node, out)
+        }
+        Verb::Service { verb } if is_compose => {
+            let mut run = connect().await?;
+            let deployed = Box::pin(compose::deploy(&mut run, verb, &endpoints()?)).await;
+            deployed.map_err(|failure| run.client.with_outcome(failure))
+        }
+        Verb::Image { verb: ImageVerb::Push { images } } => {
+            Box::pin(image::push(&images, &endpoints()?, out)).await
         }
         Verb::Ui(args) => {
             let mut run = connect().await?;

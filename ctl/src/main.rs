@@ -2,8 +2,10 @@
 
 #![forbid(unsafe_code)]
 
+mod compose;
 mod dispatch;
 mod help;
+mod image;
 mod local_node;
 mod man;
 mod relay;

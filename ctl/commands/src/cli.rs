@@ -19,6 +19,7 @@ pub mod crontab;
 pub mod drill;
 pub mod fence;
 pub mod hook;
+pub mod image;
 pub mod job;
 pub mod monitor;
 pub mod node;
@@ -154,6 +155,12 @@ pub enum Verb {
         /// The subcommand.
         #[command(subcommand)]
         verb: job::JobVerb,
+    },
+    /// Copy container images to the hosts
+    Image {
+        /// The subcommand.
+        #[command(subcommand)]
+        verb: image::ImageVerb,
     },
     /// Inspect, move, verify and remove replicated volumes
     Volume {

@@ -26,6 +26,7 @@ mod check;
 mod cluster;
 mod completion;
 mod contexts;
+pub mod converted;
 mod drain;
 mod drill;
 pub mod events;
@@ -145,6 +146,7 @@ fn run_verb(run: &mut Run, verb: Verb) -> Running<'_> {
         Verb::Check => Box::pin(check::check(run)),
         Verb::Completion { .. }
         | Verb::Context { .. }
+        | Verb::Image { .. }
         | Verb::Man { .. }
         | Verb::Relay { .. }
         | Verb::Setup(_)

@@ -21,7 +21,7 @@ pub mod host_check;
 mod local;
 pub mod output;
 mod output_path;
-mod progress;
+pub mod progress;
 pub mod render;
 pub mod run;
 pub mod ssh;

@@ -132,7 +132,7 @@ Examples:
   musterctl service validate -f orders.toml
   musterctl service validate -f services/*.toml")]
     Validate(FileArgs),
-    /// Create services from service files, or update existing ones
+    /// Create services from service files or a Compose project, or update existing ones
     #[command(after_help = "Applying the same file twice changes nothing.
 The command waits until the services run and their files are up to date.
 
@@ -140,6 +140,8 @@ Examples:
   musterctl service apply -f orders.toml
   musterctl service apply -f orders.toml --dry-run
   musterctl service apply -f a.toml b.toml --detach
+  musterctl service apply -f compose.yaml                    build, push and deploy a Compose project
+  musterctl service apply -f compose.yaml --env-file staging.env
   musterctl service apply -f services/ --prune               apply a directory and remove other services without labels
   musterctl service apply -f shop/ -l owner=shop --prune     the same, but only for services with this label
   musterctl service apply -f - < orders.toml
@@ -374,9 +376,12 @@ pub struct EndpointsArgs {
 /// Files with services.
 #[derive(Debug, Args)]
 pub struct FileArgs {
-    /// Service files (TOML, JSON or YAML) or directories of them; '-' reads stdin
+    /// Service files (TOML, JSON or YAML), directories of them, or the files of one Compose project; '-' reads stdin
     #[arg(short, long = "file", required = true, num_args = 1.., value_name = "FILE", value_hint = ValueHint::AnyPath)]
     pub files: Vec<String>,
+    /// Read a Compose project's variables from this file instead of .env; repeatable
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub env_file: Vec<std::path::PathBuf>,
 }
 
 /// Services, and whether to wait.

@@ -59,20 +59,42 @@ pub struct ApplyOptions {
 ///
 /// # Errors
 /// If a file is invalid, or a service does not run.
-pub async fn apply(run: &mut Run, files: &[String], mut options: ApplyOptions) -> Result<Exit, Failure> {
+pub async fn apply(run: &mut Run, files: &[String], options: ApplyOptions) -> Result<Exit, Failure> {
     let services = load(files).await?;
-    terms::offer(run, &services).await?;
-    let mut survey = Survey::of(run, &services, &options.scope).await?;
-    if !survey.pruned.is_empty() {
-        let confirmed = survey.pruned;
+    let confirmed = confirm_pruning(run, &services, &options.scope).await?;
+    apply_services(run, services, options, confirmed).await
+}
+
+/// Returns the services that `--prune` removes, once the operator has agreed.
+pub(super) async fn confirm_pruning(
+    run: &mut Run,
+    services: &[Declared],
+    scope: &ScopeArgs,
+) -> Result<Vec<String>, Failure> {
+    if !scope.prune {
+        return Ok(Vec::new());
+    }
+    let Survey { pruned, .. } = Survey::of(run, services, scope).await?;
+    if !pruned.is_empty() {
         run.confirm(format!(
             "services not defined in any of the files will be stopped and removed: {}",
-            listed(&confirmed)
+            listed(&pruned)
         ))?;
-        // Labels may have changed while the prompt was open.
-        survey = Survey::of(run, &services, &options.scope).await?;
-        survey.pruned.retain(|name| confirmed.contains(name));
     }
+    Ok(pruned)
+}
+
+/// Applies services, and prunes at most those in `confirmed`.
+pub(super) async fn apply_services(
+    run: &mut Run,
+    services: Vec<Declared>,
+    mut options: ApplyOptions,
+    confirmed: Vec<String>,
+) -> Result<Exit, Failure> {
+    terms::offer(run, &services).await?;
+    // Labels may have changed while a prompt was open.
+    let mut survey = Survey::of(run, &services, &options.scope).await?;
+    survey.pruned.retain(|name| confirmed.contains(name));
     options.if_revision = options.if_revision.into_iter().chain(survey.owned_at).min();
     declare(run, &services, survey, &options).await
 }
@@ -101,13 +123,26 @@ pub async fn plan(
     scope: &ScopeArgs,
     fail_on_drift: bool,
 ) -> Result<Exit, Failure> {
-    let services = load(files).await?;
+    plan_services(run, load(files).await?, scope, fail_on_drift).await
+}
+
+pub(super) async fn dry_run(
+    run: &mut Run,
+    services: &[Declared],
+    if_revision: Option<u64>,
+) -> Result<pb::ApplyReply, Failure> {
+    let request = pb::ApplyRequest { dry_run: true, ..request(services, if_revision) };
+    run.client.apply(request, level(services)).await.map_err(|failure| with_place(failure, services))
+}
+
+pub(super) async fn plan_services(
+    run: &mut Run,
+    services: Vec<Declared>,
+    scope: &ScopeArgs,
+    fail_on_drift: bool,
+) -> Result<Exit, Failure> {
     let Survey { pruned, warning, owned_at } = Survey::of(run, &services, scope).await?;
-    let reply = run
-        .client
-        .apply(pb::ApplyRequest { dry_run: true, ..request(&services, owned_at) }, level(&services))
-        .await;
-    let mut reply = reply.map_err(|failure| with_place(failure, &services))?;
+    let mut reply = dry_run(run, &services, owned_at).await?;
     reply.warnings.extend(warning);
     reply
         .warnings

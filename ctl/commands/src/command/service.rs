@@ -60,7 +60,10 @@ fn init(driver: &str, name: &str, out: Printer) -> Result<Exit, Failure> {
 }
 
 fn validate(files: &[String], out: Printer) -> Result<Exit, Failure> {
-    let found = file::load(files)?;
+    validate_services(file::load(files)?, out)
+}
+
+pub(super) fn validate_services(found: Vec<file::Declared>, out: Printer) -> Result<Exit, Failure> {
     if let Some(objection) = found.iter().find_map(file::Declared::objection) {
         return Err(objection.into());
     }

@@ -9,7 +9,7 @@ const FOREIGN: &[(&str, &str)] = &[
     ("[Unit]", UNIT),
     ("[Service]", UNIT),
 ];
-const COMPOSE: &str = "this is a Compose file; convert it with 'musterctl service import FILE'";
+const COMPOSE: &str = "this is a Compose file; apply it without other files, or convert it with 'musterctl service import FILE'";
 const UNIT: &str = "this is a systemd unit; convert it with 'musterctl service import FILE'";
 
 /// Determines the syntax from the file's name, or else from its contents.

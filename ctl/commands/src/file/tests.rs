@@ -243,7 +243,7 @@ fn messages_name_the_cause() {
         (
             "x.yaml",
             "services:\n  web:\n    image: nginx\n",
-            "1: this is a Compose file; convert it with 'musterctl service import x.yaml'",
+            "1: this is a Compose file; apply it without other files, or convert it with 'musterctl service import x.yaml'",
         ),
         ("stdin", "[Unit]\nDescription=Web server\n", "1: this is a systemd unit"),
     ] {

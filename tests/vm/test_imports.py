@@ -1,4 +1,4 @@
-"""The Compose tutorial and the example of a volume, run as written, with images made of the guests' BusyBox."""
+"""The move of a Compose project and the example of a volume, run as written, with images of the guests' BusyBox."""
 
 import re
 import subprocess
@@ -9,7 +9,7 @@ import pytest
 from machines import in_parallel, wait_for
 from support import REPOSITORY, require_tool
 
-# The tutorial runs `musterctl` on the hosts.
+# The guide runs `musterctl` on the hosts.
 pytestmark = pytest.mark.layout(guests_vote=True)
 
 # The guests' BusyBox is linked statically.
@@ -40,7 +40,7 @@ def curl(command):
 def test_compose_tutorial(lab):
     lab.clear()
     h1, h2 = lab.guests
-    steps = shell_blocks("tutorials/compose.md")
+    steps = shell_blocks("how-to/move-a-compose-project.md")
 
     def follow(step):
         """Runs each block where its first line says, and returns their outputs."""

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from cluster import run
-from support import REPOSITORY, TIMEOUT, background, require_tool, wait_for
+from support import REPOSITORY, TIMEOUT, background, free_port, require_tool, wait_for
 
 FULL = 69
 
@@ -68,3 +68,32 @@ def test_only_a_complete_dump_of_the_primary_is_loaded(tmp_path_factory, diskles
     with background(role(new, *server), new / "log"):
         assert wait_for(lambda: run(*role(new, "status")).stdout, "the restored server") == "0 0\n"
         assert run(cli, "-s", new / "muster.sock", "-a", "new", "GET", "item").stdout == "apple\n"
+
+
+def test_a_stopping_primary_waits_for_its_standby_and_writes_no_snapshot(tmp_path_factory):
+    primary, standby = tmp_path_factory.mktemp("r"), tmp_path_factory.mktemp("r")
+    script, port = REPOSITORY / "deploy/roles/redis", str(free_port())
+
+    def role(data, *arguments, empty="1"):
+        variables = f"DATA={data} EMPTY={empty} TIMELINE=1 CONFIRMED_BY=0 PRIMARY= INSTANCE=1".split()
+        return ["env", "REDIS_PASSWORD=pw", *(f"MUSTER_{each}" for each in variables), script, *arguments]
+
+    def ask(data, *words):
+        return run(require_tool("redis-cli"), "-s", data / "muster.sock", "-a", "pw", *words).stdout
+
+    with (
+        background(role(primary, "server", "--bind", "127.0.0.1", "--port", port), primary / "log") as first,
+        background(role(standby, "server", "--bind", "127.0.0.2", "--port", port), standby / "log"),
+    ):
+        wait_for(lambda: run(*role(primary, "promote")) and run(*role(standby, "status")), "the servers")
+        ask(standby, "CONFIG", "SET", "replica-announce-ip", "127.0.0.2")
+        ask(standby, "REPLICAOF", "127.0.0.1", port)
+        wait_for(lambda: "state=online" in ask(primary, "INFO"), "the standby")
+        ask(primary, "EVAL", "for key = 1, 50000 do redis.call('SET', key, key) end", "0")
+        first.terminate()
+        assert first.wait(TIMEOUT) == 0
+        assert ask(standby, "DBSIZE") == "50000\n"
+
+    assert not (primary / "dump.rdb").exists()
+    with background(role(primary, "server", "--port", "0", empty=""), primary / "log"):
+        wait_for(lambda: ask(primary, "DBSIZE") == "50000\n", "the data of the stopped server")

@@ -1,15 +1,23 @@
 //! Moves all instances off draining nodes, starting the replacement first where overlap is allowed. An instance with no
-//! eligible target stays until the drain deadline.
+//! eligible target stays until the drain deadline. The switchovers of the node's primaries come first.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::moves::{ask, relocate, settled};
 use super::placement_query::Purpose;
 use super::plan_context::PlanContext;
 use crate::id::{Generation, NodeId, ServiceName, SlotId};
+use crate::promotion::{self, ElectionCause, ReplicaSet};
 use crate::spec::Mode;
+use crate::state::State;
 use crate::state::node::Node;
 use crate::state::slot::{Phase, Placement};
+use crate::time::Timestamp;
+
+/// The other instances wait this long at most for the switchovers. Their starts would take CPU time from the databases while
+/// clients wait for those.
+const SWITCHOVER_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) fn drain(context: &mut PlanContext<'_>) {
     let draining =
@@ -21,6 +29,11 @@ pub(super) fn drain(context: &mut PlanContext<'_>) {
 
 fn drain_node(context: &mut PlanContext<'_>, node: NodeId) {
     let overdue = context.node(node).and_then(Node::drain_deadline).is_some_and(|at| at <= context.now);
+    let held_until = context.node(node).and_then(|node| wait_for_switchovers(&context.state, node));
+    if !overdue && held_until.is_some_and(|until| context.now < until) {
+        return;
+    }
+
     let here = placements(context, node);
     let everywhere =
         |id: &SlotId| context.service(&id.service).is_some_and(|s| s.spec.mode == Mode::Everywhere);
@@ -37,6 +50,20 @@ fn drain_node(context: &mut PlanContext<'_>, node: NodeId) {
             context.revoke(slot, *generation, &format!("{} is being drained", context.name(node)));
         }
     }
+}
+
+/// The time until which the drain of a node waits, if a switchover away from it is in progress.
+pub(super) fn wait_for_switchovers(state: &State, node: &Node) -> Option<Timestamp> {
+    let since = node.drain?.since;
+    let is_switching_over = |set: &ReplicaSet| {
+        let Some(member) = set.member_on(node.id) else { return false };
+        match &set.phase {
+            promotion::Phase::Electing(election) => election.cause == ElectionCause::Switchover,
+            promotion::Phase::Serving(primary) if primary.member == member => primary.switchover.is_some(),
+            promotion::Phase::Serving(primary) => primary.since >= since && !primary.is_open,
+        }
+    };
+    state.replica_sets.values().any(|set| is_switching_over(set)).then(|| since.plus(SWITCHOVER_WAIT))
 }
 
 /// All slots on a draining node are in the work queue.

@@ -2,7 +2,7 @@
 
 use super::backoff::{REMEMBERED, refused_until, retry_at};
 use super::plan_context::{MASS_FAILURE_WINDOW, recent_losses};
-use super::{pending, rollout};
+use super::{drain, pending, rollout};
 use crate::spec::ServiceSpec;
 use crate::state::State;
 use crate::state::node::Node;
@@ -11,7 +11,8 @@ use crate::time::Timestamp;
 
 /// The earliest deadline after `now`.
 pub(super) fn next(state: &State, now: Timestamp) -> Option<Timestamp> {
-    let drains = state.nodes.values().filter_map(Node::drain_deadline);
+    let switchovers = state.nodes.values().filter_map(|node| drain::wait_for_switchovers(state, node));
+    let drains = state.nodes.values().filter_map(Node::drain_deadline).chain(switchovers);
     let brake = recent_losses(state, now).map(|since| since.plus(MASS_FAILURE_WINDOW));
     let slots = state.slots_with_services().filter_map(|(service, _, slot)| {
         let service = service.filter(|service| service.wanted)?;

@@ -238,3 +238,34 @@ fn a_release_command_waits_for_a_database_that_is_added_with_it() {
     create(&mut world, &["shop", "blog"]);
     assert!(world.state.latest_release_run(&name("blog")).is_some());
 }
+
+#[test]
+fn a_drain_moves_other_instances_after_the_switchover_or_after_three_seconds() {
+    for does_finish in [true, false] {
+        let mut world = running(3);
+        let host = node(&world, 0);
+        world.put(spec("web", Mode::Replicated { count: 3 })).reply.unwrap();
+        settle(&mut world);
+        let on_host = |world: &World| {
+            let mut slots =
+                world.state.slots_of(&name("web")).map(|(_, slot)| slot.clone()).collect::<Vec<_>>();
+            slots.retain(|slot| slot.current().is_some_and(|placement| placement.node == host));
+            slots.len()
+        };
+
+        drain(&mut world, 0);
+        world.schedule();
+        assert_eq!(on_host(&world), 1);
+        if does_finish {
+            settle(&mut world);
+        } else {
+            assert_eq!(
+                scheduler::next_wakeup(&world.state, world.now),
+                Some(world.now.plus(Duration::from_secs(3)))
+            );
+            world.wait(Duration::from_secs(3));
+            world.schedule();
+        }
+        assert_eq!(on_host(&world), 0);
+    }
+}

@@ -118,6 +118,27 @@ def test_resets_that_a_blackout_has_lost_are_repeated(hosts):
         hosts.run("service", "stop", "mapped")
 
 
+def test_no_warning_remains_after_a_blackout(hosts):
+    n1, n2, n3 = hosts.nodes
+    clients = [served(node.namespace, "127.0.0.1", port) for node, port in ((n1, 8001), (n2, 8002))]
+    for node in hosts.nodes:
+        node.cut()
+    try:
+        assert_reset(clients)
+    finally:
+        for node in (n3, n2, n1):
+            node.heal()
+
+    def is_clear():
+        health = json.loads(hosts.run("-o", "json", "check", check=False).stdout)["health"]
+        problems = [each for each in health if each["severity"] != "advice"]
+        assert not [each for each in problems if each["kind"] != "no_failover_target"], problems
+        return True
+
+    hosts.wait_healthy()
+    wait_for(is_clear, "the end of all warnings")
+
+
 def test_a_host_without_peers_and_without_an_agent_releases_its_clients(hosts):
     n1, _, n3 = hosts.nodes
     targets = [(n1.ip, 8001), (VIRTUAL_IP, 8001), (VIRTUAL_IPV6, 8001), (n1.ip, 9001), (n1.ip, 9002)]

@@ -83,7 +83,7 @@ pub struct SessionHealth {
     pub lease_age: Option<Duration>,
     /// The TTL minus the lease age; zero if the age is unknown.
     pub headroom: Duration,
-    /// The lowest headroom that this leader has observed in the last ten minutes.
+    /// The lowest headroom that this leader has observed in the last ten minutes, except in a blackout.
     pub least: Duration,
     /// The host is suspect: its lease is older than a third of its TTL.
     pub overdue: bool,
@@ -102,6 +102,8 @@ pub struct Detector {
     sessions: BTreeMap<SessionId, Watched>,
     polled_at: Option<HostInstant>,
     waits_after_outage: bool,
+    /// The time of the latest report in which most hosts were silent.
+    blackout_at: Option<HostInstant>,
 }
 
 impl Detector {
@@ -115,6 +117,7 @@ impl Detector {
             sessions: BTreeMap::new(),
             polled_at: None,
             waits_after_outage: true,
+            blackout_at: None,
         }
     }
 
@@ -180,6 +183,9 @@ impl Detector {
     pub fn on_ages(&mut self, now: HostInstant, reports: &AgeReports) {
         let arrival =
             Arrival { at: now, heard_within: self.heard_within(), is_cut_off: self.is_cut_off(reports) };
+        if self.shows_blackout(reports) {
+            self.blackout_at = Some(now);
+        }
         for report in &reports.sessions {
             if let Some(watched) = self.sessions.get_mut(&report.session) {
                 if watched.guard.is_none_or(|(seq, _)| seq < report.seq) {
@@ -199,7 +205,7 @@ impl Detector {
                 if self.waits_after_outage {
                     watched.note_outage(&self.membership, arrival, had_quorum);
                 }
-                watched.note_age(&self.membership, self.polled_at, now);
+                watched.note_age(&self.membership, self.polled_at, self.blackout_at, now);
             }
         }
     }
@@ -348,6 +354,13 @@ impl Detector {
             reports.sessions.iter().any(|report| report.age < limit && node_of(report) == Some(voter))
         };
         !self.membership.is_majority(is_receiving)
+    }
+
+    /// Whether several hosts, and at least half of all, are silent for the reporting voter.
+    fn shows_blackout(&self, reports: &AgeReports) -> bool {
+        let limit = self.promise_retry() * SILENT_INTERVALS;
+        let silent = reports.sessions.iter().filter(|report| report.age >= limit).count();
+        silent > 1 && silent * 2 >= self.sessions.len()
     }
 
     fn heard_within(&self) -> Duration {

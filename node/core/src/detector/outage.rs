@@ -20,7 +20,7 @@ use crate::time::HostInstant;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Outage {
     /// When this leader first had the quorum.
-    first_quorum: Option<HostInstant>,
+    pub(super) first_quorum: Option<HostInstant>,
     /// The quorum is missing, and the reports indicate an outage.
     is_suspected: bool,
     /// The end of the wait. It stays set until a majority hears the session again.

@@ -26,17 +26,21 @@ fn detector() -> Detector {
     detector
 }
 
-fn report(detector: &mut Detector, now_ms: u64, voter: u64, age_ms: u64, promised: Option<u64>) {
-    let report = AgeReport {
-        session: SESSION,
+fn age_report(session: SessionId, age_ms: u64) -> AgeReport {
+    AgeReport {
+        session,
         age: Duration::from_millis(age_ms),
         raw_age: None,
-        promised: promised.map(Reopens),
+        promised: None,
         agent: AgentHeard::Present,
         seq: 1,
         guard: None,
         wait: None,
-    };
+    }
+}
+
+fn report(detector: &mut Detector, now_ms: u64, voter: u64, age_ms: u64, promised: Option<u64>) {
+    let report = AgeReport { promised: promised.map(Reopens), ..age_report(SESSION, age_ms) };
     let reports = AgeReports { voter: NodeId(voter), boot: BootId(voter * 10), sessions: vec![report] };
     detector.on_ages(at(now_ms), &reports);
 }
@@ -223,6 +227,52 @@ fn the_lowest_lease_margin_is_remembered_for_a_limited_time() {
     };
     assert_eq!([after(0, 10), after(100, 800), after(200, 20)], [990, 200, 200]);
     assert_eq!([after(600_000, 20), after(600_400, 20)], [200, 980]);
+}
+
+#[test]
+fn a_gap_is_remembered_unless_other_hosts_were_silent_too() {
+    for (others_ms, least_ms) in [(10, 150), (600, 980)] {
+        let mut detector = detector();
+        let others = [SessionId(21), SessionId(22)];
+        for session in others {
+            let node = NodeId(session.0);
+            detector.session_opened(OpenSession {
+                session,
+                node,
+                ttl_ms: 1000,
+                reopens: Reopens(0),
+                terms: None,
+            });
+        }
+
+        // The other hosts return first.
+        for (ms, own_ms, others_ms) in
+            [(0, 10, 10), (300, 300, 10), (600, 600, others_ms), (850, 850, 10), (900, 20, 10)]
+        {
+            detector.poll(at(ms));
+            for voter in 1..=3 {
+                let ages = [(SESSION, own_ms), (others[0], others_ms), (others[1], others_ms)];
+                let sessions = ages.map(|(session, age_ms)| age_report(session, age_ms)).to_vec();
+                detector.on_ages(
+                    at(ms),
+                    &AgeReports { voter: NodeId(voter), boot: BootId(voter * 10), sessions },
+                );
+            }
+        }
+        assert_eq!(detector.health(at(900), SESSION).expect("open").least.as_millis(), least_ms);
+    }
+}
+
+#[test]
+fn a_new_leader_remembers_an_earlier_gap_only_if_the_lease_has_survived_it() {
+    for (age_ms, least_ms) in [(800, 200), (5000, 980)] {
+        let mut detector = detector();
+        for (ms, age_ms) in [(0, age_ms), (100, 20)] {
+            detector.poll(at(ms));
+            (1..=3).for_each(|voter| report(&mut detector, ms, voter, age_ms, None));
+        }
+        assert_eq!(detector.health(at(100), SESSION).expect("open").least.as_millis(), least_ms);
+    }
 }
 
 #[test]

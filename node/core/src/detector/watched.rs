@@ -119,7 +119,15 @@ impl Watched {
 
     /// Records the lease age if it is the highest recent one. Does nothing until a majority has answered the latest poll,
     /// because until then the age is only extrapolated from older reports.
-    pub(super) fn note_age(&mut self, membership: &Membership, asked: Option<HostInstant>, now: HostInstant) {
+    ///
+    /// A gap in the heartbeats is forgotten if a blackout explains it, because it then says nothing about this host.
+    pub(super) fn note_age(
+        &mut self,
+        membership: &Membership,
+        asked: Option<HostInstant>,
+        blackout_at: Option<HostInstant>,
+        now: HostInstant,
+    ) {
         let answered = |voter| {
             self.report_of(voter).is_some_and(|report| asked.is_none_or(|asked| reached(report.at, asked)))
         };
@@ -127,7 +135,12 @@ impl Watched {
         let age = self
             .lease_age(membership, now)
             .filter(|_| !self.open.terms.is_some_and(|terms| terms.may_exceed_ttl()));
-        if age > self.oldest_since(now) && membership.is_majority(answered) {
+        let is_in_gap = |at: HostInstant| age > Some(now.longest_since(at));
+        // A leader that was elected after a blackout has not seen it.
+        let has_expired_before = age >= Some(self.ttl()) && self.outage.first_quorum.is_some_and(is_in_gap);
+        if blackout_at.is_some_and(is_in_gap) || has_expired_before {
+            self.oldest.take_if(|(_, at)| is_in_gap(*at));
+        } else if age > self.oldest_since(now) && membership.is_majority(answered) {
             self.oldest = age.map(|age| (age, now));
         }
     }

@@ -117,8 +117,8 @@ problem_kinds! {
         Step("start or reconnect the host; if it is dead, replace it");
     /// The guard runs, but the agent does not respond. A voter without its agent cannot take part in a failover.
     AGENT_DOWN = "agent_down": Cluster, Warning, None, Step("run 'systemctl status muster' on NODE");
-    /// Less than a quarter of a lease was left within the last 10 minutes.
-    LEASE_SHORT = "lease_short": Cluster, Warning, None, Step("check its CPU load and network");
+    /// Less than a quarter of a lease was left within the last 10 minutes. A blackout of the network counts only while it lasts.
+    LEASE_SHORT = "lease_short": Cluster, Warning, None, Step("check the host and its network");
     /// An instance cannot leave a draining node, for lack of capacity or of a current copy, or because of `min_ready`.
     DRAIN_BLOCKED = "drain_blocked": Cluster, Warning, None,
         Step("add capacity, or end the drain with 'musterctl undrain NODE'");

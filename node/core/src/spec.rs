@@ -406,6 +406,7 @@ impl ServiceSpec {
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
             _ if self.update.release_timeout.is_some() => features::LEVEL_19_SAFE_RELEASES,
+            _ if self.routes().any(|route| route.rules.http2) => features::LEVEL_19_HTTP2_ROUTES,
             _ if self.automatic_ports().next().is_some() => features::LEVEL_18_AUTOMATIC_PORTS,
             _ if self.has_route_options() => features::LEVEL_18_ROUTE_OPTIONS,
             _ if self.has_backup_keys() => features::LEVEL_17_REPOSITORY,

@@ -43,7 +43,7 @@ pub struct Route {
     pub nodes: Vec<String>,
     /// The host's certificate; null if it is served over plain HTTP.
     pub certificate: Option<RouteCertificate>,
-    /// The keys that the route uses, of redirect, keep_query, headers, strip_path, compress, allow, basic_auth, sticky and access_log.
+    /// The keys that the route uses, of redirect, keep_query, headers, strip_path, compress, allow, basic_auth, sticky, access_log and http2.
     pub rules: Vec<String>,
     /// The host to which this host's requests are redirected.
     pub redirect: Option<String>,

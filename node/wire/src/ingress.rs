@@ -39,6 +39,7 @@ pub(crate) fn route_to_proto(route: &RouteSpec) -> v1::RouteSpec {
         basic_auth: rules.basic_auth.as_ref().map(ToString::to_string),
         sticky: rules.sticky,
         access_log: rules.access_log,
+        http2: rules.http2,
         keep_query: rules.keep_query,
         strip_authorization: rules.strip_authorization,
     }
@@ -65,6 +66,7 @@ pub(crate) fn route_from_proto(route: v1::RouteSpec) -> Result<RouteSpec, Decode
             basic_auth: route.basic_auth.map(|name| secret_name(&name, "route.basic_auth")).transpose()?,
             sticky: route.sticky,
             access_log: route.access_log,
+            http2: route.http2,
             keep_query: route.keep_query,
             strip_authorization: route.strip_authorization,
         },

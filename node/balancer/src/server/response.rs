@@ -24,6 +24,11 @@ const NO_RESPONSE: &[u8] = b"no response\r\n\r\n";
 /// this trailer (RFC 9113, section 8.2.1). Later versions reject it themselves, and reset the stream.
 const INVALID_TRAILER: &[u8] = b"0\r\nmuster-cut: a\0b\r\n\r\n";
 
+/// The first bytes of an HTTP/2 client (RFC 9113, section 3.4).
+const CLIENT_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
+/// The type of the first frame of an HTTP/2 server.
+const SETTINGS_FRAME: u8 = 4;
+
 /// The contents of the first bytes of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Head {
@@ -105,6 +110,8 @@ fn append_chunk(output: &mut Vec<u8>, data: &[u8]) {
 struct Request {
     allows_chunks: bool,
     is_http2: bool,
+    /// Whether the ingress itself speaks HTTP/2 on this connection.
+    is_preface: bool,
     url: Option<u64>,
 }
 
@@ -156,6 +163,7 @@ impl Response {
             allows_chunks: has_body && first.ends_with(b" HTTP/1.1\r\n"),
             // The ingress sets this header for exactly these requests.
             is_http2: has_line(bytes, b"te: trailers"),
+            is_preface: bytes.starts_with(CLIENT_PREFACE),
             url: url_of(bytes),
         });
     }
@@ -217,6 +225,11 @@ impl Response {
                     return Stage::Unchanged;
                 }
                 Head::Invalid => {
+                    // I30. The server may speak first.
+                    let expects_settings = self.request.is_none_or(|request| request.is_preface);
+                    if expects_settings && matches!(bytes, [0, _, _, SETTINGS_FRAME, ..]) {
+                        self.status = Some(200);
+                    }
                     output.extend_from_slice(bytes);
                     return Stage::Unchanged;
                 }
@@ -309,6 +322,16 @@ mod tests {
             let mut response = response_to(request);
             assert_eq!(response.translate(text.as_bytes()).unwrap(), text.as_bytes());
             assert!(!response.is_translated() && response.failure().is_none(), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_settings_of_an_http2_server_are_a_success_only_for_an_http2_route() {
+        let settings = [0, 0, 0, SETTINGS_FRAME, 0, 0, 0, 0, 0];
+        for (request, status) in [("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", Some(200)), (GET, None)] {
+            let mut response = response_to(request);
+            assert_eq!(response.translate(&settings).unwrap(), settings);
+            assert_eq!(response.status, status);
         }
     }
 

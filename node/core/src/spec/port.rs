@@ -163,6 +163,8 @@ table!(
         sticky: bool,
         /// Whether `musterctl service logs --access` shows all requests of the route, and not only failed ones.
         access_log: bool,
+        /// Whether the route sends HTTP/2 without TLS to the instances, as gRPC requires.
+        http2: bool,
     }
 );
 
@@ -230,6 +232,7 @@ impl From<&PortSpec> for PortEntry {
                 .map(|name| BasicAuthEntry { secret: Some(name), strip_header: rules.strip_authorization }),
             sticky: rules.sticky,
             access_log: rules.access_log,
+            http2: rules.http2,
         }
     }
 }

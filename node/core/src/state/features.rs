@@ -24,7 +24,7 @@
 //! | 16 | [`LEVEL_16_IMAGE_FALLBACK`], [`LEVEL_16_DEFERRED_CLOSE`], [`LEVEL_16_SOCKET_NAMES`], [`LEVEL_16_LEASE_REPORTS`], [`LEVEL_16_HEALTH_KEYS`], [`LEVEL_16_FAILING_INSTANCES`], [`LEVEL_16_LOG_BOUNDS`] |
 //! | 17 | [`LEVEL_17_REPOSITORY`] |
 //! | 18 | [`LEVEL_18_REBOOT_TURNS`], [`LEVEL_18_REVOCATION`], [`LEVEL_18_HOST_UPDATES`], [`LEVEL_18_RELEASES`], [`LEVEL_18_AUTOMATIC_PORTS`], [`LEVEL_18_DATABASE_WATCH`], [`LEVEL_18_ROUTE_OPTIONS`] |
-//! | 19 | [`LEVEL_19_DERIVED_DEFAULTS`], [`LEVEL_19_NEEDED_MEMBERS`], [`LEVEL_19_SAFE_RESTORES`], [`LEVEL_19_SAFE_RELEASES`], [`LEVEL_19_PROVEN_UPDATES`], [`LEVEL_19_SHORT_FILES`], [`LEVEL_19_SINGLE_COPIES`], [`LEVEL_19_ADDED_VOLUMES`] |
+//! | 19 | [`LEVEL_19_DERIVED_DEFAULTS`], [`LEVEL_19_NEEDED_MEMBERS`], [`LEVEL_19_SAFE_RESTORES`], [`LEVEL_19_SAFE_RELEASES`], [`LEVEL_19_PROVEN_UPDATES`], [`LEVEL_19_SHORT_FILES`], [`LEVEL_19_SINGLE_COPIES`], [`LEVEL_19_ADDED_VOLUMES`], [`LEVEL_19_TASK_UPDATES`], [`LEVEL_19_LINKS`], [`LEVEL_19_HTTP2_ROUTES`], [`LEVEL_19_DISK_RESERVE`], [`LEVEL_19_CLIENT_LISTS`] |
 
 use super::State;
 use super::bearer::BearerCommand;
@@ -227,6 +227,12 @@ pub const LEVEL_19_ADDED_VOLUMES: u32 = 19;
 pub const LEVEL_19_TASK_UPDATES: u32 = 19;
 /// The key `links` of containers.
 pub const LEVEL_19_LINKS: u32 = 19;
+/// The key `http2` of routes.
+pub const LEVEL_19_HTTP2_ROUTES: u32 = 19;
+/// A primary is switched over before its disk is full.
+pub const LEVEL_19_DISK_RESERVE: u32 = 19;
+/// Agents store the connections of other hosts' virtual IPs.
+pub const LEVEL_19_CLIENT_LISTS: u32 = 19;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not

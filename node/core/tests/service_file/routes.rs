@@ -103,6 +103,14 @@ fn the_options_of_redirects_and_passwords_are_printed_and_need_level_18() {
 }
 
 #[test]
+fn http2_is_printed_and_needs_level_19() {
+    let specs = read(&with_keys("http2 = true")).unwrap();
+    let printed = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
+    assert_eq!(read(&printed).unwrap(), specs);
+    assert_eq!(specs[0].features(), features::LEVEL_19_HTTP2_ROUTES);
+}
+
+#[test]
 fn mistakes_in_rules_are_named() {
     let large = format!("headers = {{ a = '{}' }}", "x".repeat(3072));
     for (keys, expected) in [
@@ -113,6 +121,7 @@ fn mistakes_in_rules_are_named() {
         ("basic_auth = { strip_header = true }", "names no secret"),
         ("keep_query = true", "has no effect without the redirect of a path"),
         ("sticky = true\nnear = 'zone'", "near"),
+        ("sticky = true\nhttp2 = true", "cannot be combined with http2"),
         ("headers = { 'a b' = 'c' }", "not a valid header name"),
         ("headers = { a = \"b\\nc\" }", "one line"),
         ("headers = { a = 'b', A = 'c' }", "list each header once"),

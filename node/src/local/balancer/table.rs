@@ -173,7 +173,8 @@ impl Tables {
                         backends: backends(true),
                     };
                     // I22.
-                    let candidates: &[Backend] = if is_sticky { &[] } else { &route.backends };
+                    let is_http2 = port.route.as_ref().is_some_and(|route| route.rules.http2);
+                    let candidates: &[Backend] = if is_sticky || is_http2 { &[] } else { &route.backends };
                     let instances = DirectPort::new(candidates, &endpoints, |it| sessions.contains(&it));
                     direct.insert((spec.name.clone(), port.name.clone()), instances);
                     routes.insert(id, route);

@@ -50,13 +50,13 @@ fn rules() -> impl Strategy<Value = RouteRules> {
     let redirects = table([("a.example.com", "b"), ("/a", "https://b/?c")]);
     let headers = table([("server", ""), ("x-a", "b; c")]);
     let allow = subsequence(vec!["192.0.2.0/24".to_owned(), "::1".to_owned()], 0..=2);
-    (redirects, headers, allow, option::of(secret_name()), any::<[bool; 6]>()).prop_map(
+    (redirects, headers, allow, option::of(secret_name()), any::<[bool; 7]>()).prop_map(
         |(
             redirects,
             headers,
             allow,
             basic_auth,
-            [strip_path, compress, sticky, access_log, keep_query, strip_authorization],
+            [strip_path, compress, sticky, access_log, keep_query, strip_authorization, http2],
         )| RouteRules {
             keep_query,
             strip_authorization,
@@ -68,6 +68,7 @@ fn rules() -> impl Strategy<Value = RouteRules> {
             basic_auth,
             sticky,
             access_log,
+            http2,
         },
     )
 }

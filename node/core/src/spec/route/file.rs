@@ -135,6 +135,7 @@ pub(in crate::spec) fn read(port: &str, entry: &PortEntry) -> Result<Option<Rout
         strip_authorization: entry.basic_auth.as_ref().is_some_and(|users| users.strip_header),
         sticky: entry.sticky,
         access_log: entry.access_log,
+        http2: entry.http2,
     };
     let (path, certificate) = (entry.path.as_deref(), entry.certificate.as_ref());
     let Some(hosts) = &entry.host else {

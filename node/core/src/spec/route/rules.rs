@@ -55,6 +55,8 @@ pub struct RouteRules {
     pub sticky: bool,
     /// Whether successful requests are logged too.
     pub access_log: bool,
+    /// Whether the instances receive HTTP/2, as gRPC requires.
+    pub http2: bool,
 }
 
 impl RouteRules {
@@ -76,6 +78,7 @@ impl RouteRules {
             ("basic_auth", self.basic_auth.is_some()),
             ("sticky", self.sticky),
             ("access_log", self.access_log),
+            ("http2", self.http2),
         ];
         keys.into_iter().filter_map(|(key, is_used)| is_used.then_some(key))
     }
@@ -233,6 +236,10 @@ pub(super) fn check(port: &PortSpec, route: &RouteSpec) -> Result<(), SpecError>
     if rules.sticky && port.near.is_some() {
         let remedy = "remove one of them; all nodes must choose the same instance for a client";
         return fail("sticky", "cannot be combined with near".to_owned(), remedy);
+    }
+    if rules.sticky && rules.http2 {
+        let remedy = "remove one of them; a stream keeps its instance without sticky";
+        return fail("sticky", "cannot be combined with http2".to_owned(), remedy);
     }
     redirect_fault(route).map_or(Ok(()), |(problem, remedy)| fail("redirect", problem, remedy))
 }

@@ -11,6 +11,8 @@ use super::{HEALTH_BACKEND, IF_DIRECT, Inputs, SAMPLE_TABLE, VALIDITY_TABLE, bac
 const BALANCED: &str = include_str!("balanced.cfg");
 /// Sends the first attempt to an instance.
 const DIRECT: &str = include_str!("direct.cfg");
+/// Sends each request to the load balancer as HTTP/2. It never fills `framed.map`, so no request is direct.
+const HTTP2: &str = include_str!("http2.cfg");
 /// Q4. With the delay of a steering, it stays within `ROUTE_VALIDITY`. It also ends before a drain may.
 const VALIDITY_MS: u32 = 3000;
 /// The name of a backend consists of two names of at most 63 characters.
@@ -20,13 +22,14 @@ const MIN_SILENCE_MS: u32 = 3000;
 
 /// `rules` has the lines with which both backends of a port begin.
 pub(super) fn generate(inputs: &Inputs<'_>, rules: &BTreeMap<String, String>) -> String {
-    let ports: BTreeMap<String, RouteId> = inputs
-        .routes
-        .iter()
-        .map(|(route, listener)| (backend_of(&route.service.name, &route.port.name), *listener))
-        .collect();
+    let ports_with = |http2: bool| -> BTreeMap<String, RouteId> {
+        let routes = inputs.routes.iter().filter(|(route, _)| route.rules.http2 == http2);
+        routes
+            .map(|(route, listener)| (backend_of(&route.service.name, &route.port.name), *listener))
+            .collect()
+    };
     let silence_ms = inputs.lease_ms.max(MIN_SILENCE_MS).to_string();
-    let for_each_port = |template: &str| -> String {
+    let for_each_port = |template: &str, ports: BTreeMap<String, RouteId>| -> String {
         let lines: Vec<&str> = template.lines().filter(|line| !line.trim_start().starts_with('#')).collect();
         let template = lines.join("\n").replace("@SILENCE_MS@", &silence_ms) + "\n";
         ports
@@ -48,11 +51,12 @@ pub(super) fn generate(inputs: &Inputs<'_>, rules: &BTreeMap<String, String>) ->
         format!(
             "\nbackend {SAMPLE_TABLE}\n  stick-table type string len {MAX_NAME_BYTES} size {MAX_ROUTED_PORTS} expire 10s store http_req_rate(1s)\n"
         ),
-        for_each_port(BALANCED),
+        for_each_port(BALANCED, ports_with(false)),
+        for_each_port(HTTP2, ports_with(true)),
         format!(
             "\n{IF_DIRECT}\nbackend {VALIDITY_TABLE}\n  stick-table type integer size 1 expire {VALIDITY_MS}ms store gpc0\n"
         ),
-        for_each_port(DIRECT),
+        for_each_port(DIRECT, ports_with(false)),
         ".endif\n".to_owned(),
     ]
     .concat()

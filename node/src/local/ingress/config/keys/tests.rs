@@ -44,6 +44,7 @@ fn site(seed: usize) -> (ServiceSpec, Users) {
         basic_auth: SecretName::new("users").ok(),
         sticky: true,
         access_log: true,
+        http2: false,
     };
     spec.named_ports.push(open);
     let line = |text: &str| format!("{text}:$5${text}${}", "a".repeat(43));

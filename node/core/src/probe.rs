@@ -23,6 +23,8 @@ pub mod kind {
     pub const REPLAY: &str = "replay";
     /// A write with `fsync` to the storage of an instance or of a copy of its volumes.
     pub const WRITE: &str = "write";
+    /// The free space of a database instance. It fails if a disk is nearly full, and passes if all have clearly more room.
+    pub const RESERVE: &str = "reserve";
     /// The programs and the connection that DRBD needs on this host when the peer fails or returns.
     pub const DRBD: &str = "drbd";
     /// A request through this host's ingress. It concerns no single service.

@@ -9,6 +9,7 @@ pub mod client;
 pub mod completion;
 pub mod crash_loop;
 mod database_access;
+mod disk_reserve;
 pub mod endpoint;
 pub mod failback;
 pub mod failover;

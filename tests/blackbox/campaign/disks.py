@@ -14,12 +14,14 @@ from campaign.step import Step
 from cluster import run
 from support import send_signal
 
-# Seconds. A primary whose disk hangs is replaced after about 40 s; the election and the clients need the rest.
+# Seconds. A primary whose disk hangs is replaced after at most 40 s; the election and the clients need the rest.
 HUNG_DISK_BOUND = 80
 # Seconds until the WAL of a backup is archived, and until a restore begins.
 BACKUP_BOUND = 60
 # Seconds of writes between the steps of a rollback. Muster does not detect an image that is younger than 3 s.
 IMAGE_AGE = 10
+# Bytes, which are less than 5 % of a disk.
+SPACE_LEFT = 200 << 20
 FALLBACK = "pgBackRest was not used"
 
 
@@ -56,6 +58,22 @@ def _require_new_primary(step: Step) -> float:
     since, writer = time.monotonic(), step.world.writers[step.database.name]
     if not step.world.wait(lambda: writer.last_success > since, HUNG_DISK_BOUND):
         step.world.story.violate("outage", f"{writer.name} has no new primary {HUNG_DISK_BOUND} s after its disk hung")
+    return 0
+
+
+def filling_disk(step: Step) -> float:
+    """The file system of the primary has little space left, so a standby must take over before any write fails."""
+    machine = step.primary()
+    filler = machine.disk / "filler"
+    step.tell(f"the disk of {machine.name} is nearly full")
+    step.round.healing.callback(filler.unlink, missing_ok=True)
+    run("fallocate", "--length", str(shutil.disk_usage(machine.disk).free - SPACE_LEFT), filler)
+
+    def has_moved() -> bool:
+        return step.primary() is not machine
+
+    if not step.world.wait(has_moved, HUNG_DISK_BOUND):
+        step.world.story.violate("outage", f"the primary of {step.database.name} stays on a nearly full disk")
     return 0
 
 

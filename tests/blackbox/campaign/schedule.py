@@ -118,6 +118,7 @@ OPERATIONS = [
     Operation("frozen-primary-disk", disks.frozen_primary_disk, Use.FIRST, ENGINES),
     Operation("frozen-standby-disk", disks.frozen_standby_disk, Use.FIRST, is_latent=True),
     Operation("frozen-wal-disk", disks.frozen_wal_disk, Use.ALONE, ["postgres"]),
+    Operation("filling-disk", disks.filling_disk, Use.ALONE),
     Operation("missing-wal-disk", disks.missing_wal_disk, Use.ALONE, ["postgres"], is_latent=True),
     Operation("restored-disks", disks.restored_disks, Use.ALONE, ["postgres"]),
     Operation("interrupted-copy", disks.interrupted_copy, Use.ALONE, ["postgres"]),

@@ -18,11 +18,14 @@ from website.outcome import Budget
 from website.servers import Server
 from website.trial import Trial
 
-# Seconds: the lease of the profile `cloud`, and the budgets for a bad instance, a link and a disk.
+# Seconds: the lease of the profile `cloud`, and the budgets for a bad instance, a link, a full disk and a stalled one.
 LEASE = 3
 INSTANCE_BUDGET = 10
 LINK_BUDGET = 30
-DISK_BUDGET = 45
+FULL_DISK_BUDGET = 10
+STALLED_DISK_BUDGET = 20
+# Seconds after which a disk is repaired. A late failover must still be measured.
+DISK_FAULT = 50
 # Seconds after which the fault of a host is repaired, and by which any other fault may outlast its budget.
 HOST_FAULT = 25
 OVERTIME = 5
@@ -173,7 +176,7 @@ def full_disk(trial: Trial) -> None:
         run("dd", "if=/dev/zero", f"of={filler}", "bs=4k", "oflag=append,sync", "conv=notrunc", check=False)
         # Writes succeed until a table has to grow.
         wait_for(lambda: not trial.visitors.is_calm(1) or trial.site.primary("db") is not trial.target, "an effect")
-        trial.hold(DISK_BUDGET + OVERTIME)
+        trial.hold(DISK_FAULT)
         filler.unlink()
 
 
@@ -190,7 +193,7 @@ def stalled_disk(period: float | None, trial: Trial) -> None:
     with trial.measured(), ThreadPoolExecutor() as threads:
         stalling = threads.submit(stall)
         try:
-            trial.hold(DISK_BUDGET + OVERTIME)
+            trial.hold(DISK_FAULT)
         finally:
             repaired.set()
         stalling.result()
@@ -233,7 +236,7 @@ EVENTS = [
     Event("failing-instance", failing_instance, _seconds(INSTANCE_BUDGET)),
     Event("hung-instance", hung_instance, _seconds(INSTANCE_BUDGET)),
     Event("broken-link", broken_link, _seconds(LINK_BUDGET)),
-    Event("full-disk", full_disk, _seconds(DISK_BUDGET), is_first=True),
-    Event("hung-disk", partial(stalled_disk, None), _seconds(DISK_BUDGET)),
-    Event("slow-disk", partial(stalled_disk, 4), _seconds(DISK_BUDGET), is_first=True),
+    Event("full-disk", full_disk, _seconds(FULL_DISK_BUDGET), is_first=True),
+    Event("hung-disk", partial(stalled_disk, None), _seconds(STALLED_DISK_BUDGET)),
+    Event("slow-disk", partial(stalled_disk, 4), _seconds(STALLED_DISK_BUDGET), is_first=True),
 ]

@@ -112,14 +112,32 @@ impl State {
         primary: MemberId,
     ) -> Option<String> {
         let name = &service.spec.name;
+        if set.failback.chosen.contains(&primary) {
+            return Some(format!(
+                "the primary was chosen by a manual switchover; run 'musterctl service switchover {name}' to return"
+            ));
+        }
+        self.switchover_obstacle(service, set, context).or_else(|| {
+            Some(format!(
+                "the primary ({}) {}",
+                context.name(primary),
+                self.host_objection(name, set, primary)?
+            ))
+        })
+    }
+
+    /// The reason why no switchover may begin without an operator.
+    pub(super) fn switchover_obstacle(
+        &self,
+        service: &Service,
+        set: &ReplicaSet,
+        context: &Context,
+    ) -> Option<String> {
+        let name = &service.spec.name;
         let is_upgrading =
             |stage: Stage| stage.is_offline() || matches!(stage, Stage::Checking | Stage::Upgraded);
         let mut placements = self.slots_of(name).filter_map(|(_, slot)| slot.current());
-        Some(if set.failback.chosen.contains(&primary) {
-            format!(
-                "the primary was chosen by a manual switchover; run 'musterctl service switchover {name}' to return"
-            )
-        } else if self.pause.is_some() {
+        Some(if self.pause.is_some() {
             "the cluster is paused".to_owned()
         } else if set.is_paused {
             "automatic failover is paused".to_owned()
@@ -134,12 +152,12 @@ impl State {
         } else if set.confirming_standbys(context) < set.quorum.confirmed_by {
             "too few standbys replicate from the primary".to_owned()
         } else {
-            format!("the primary ({}) {}", context.name(primary), self.host_objection(name, set, primary)?)
+            return None;
         })
     }
 
-    /// The reason why a standby is not ready for a failback.
-    fn target_objection(
+    /// The reason why a standby is not ready for an automatic switchover.
+    pub(super) fn target_objection(
         &self,
         service: &Service,
         set: &ReplicaSet,
@@ -156,6 +174,8 @@ impl State {
             Some("is on a cordoned or draining node")
         } else if member.is_some_and(|member| member.report.problem.is_some() || member.reinit != 0) {
             Some("reports a fault or is about to be copied again")
+        } else if self.reserve_of(&service.spec.name, set, id).is_some_and(|it| it.failure().is_some()) {
+            Some("has a nearly full disk")
         } else if set.missing_slots(id).next().is_some() {
             Some("has not synchronized the logical replication slots")
         } else {

@@ -22,11 +22,12 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::backend::Error;
+use super::device::{Requests, Space};
 use super::external::{self, External};
 use super::probes::{Outcomes, Test};
 use super::process;
 use super::{data_dir, device, log_line, process_tree};
-use crate::task_clock::{self, timeout};
+use crate::task_clock::{self, Instant, timeout};
 
 /// The pause between two test writes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
@@ -34,16 +35,55 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 /// A write that takes this long is reported.
 const SLOW_WRITE: Duration = Duration::from_secs(5);
-/// A primary ends after a write has taken this long. It exceeds the freeze of a snapshot and a typical multipath failover.
+/// A primary ends after a write has taken this long. It exceeds a typical multipath failover.
 const HUNG_WRITE: Duration = Duration::from_secs(30);
-/// The same after the test has failed for this long, if the standbys pass it.
-const FAILING_TIME: Duration = Duration::from_secs(30);
+/// The same, if the standbys pass the test, after the disk has had requests and completed none for this long. Standbys with the
+/// same fault report it within [`PROBE_INTERVAL`] and [`SLOW_WRITE`].
+const STUCK_TIME: Duration = Duration::from_secs(12);
+/// The same if the disk has no requests, because its file system is frozen. A freeze for a snapshot usually ends within 10 s.
+const FROZEN_TIME: Duration = Duration::from_secs(15);
 /// A write that waits this long for the disk fails the test, unless the disk is busy.
 const CRAWLING_WRITE: Duration = Duration::from_millis(750);
 /// A disk that completes this many requests a second is busy. Its standbys' disks would be no faster under that load.
 const BUSY_REQUESTS: u32 = 50;
 /// How often the conditions are examined while a write is outstanding.
 const TICK: Duration = Duration::from_millis(250);
+
+/// A failed test.
+#[derive(Clone, Debug)]
+struct Failure {
+    fault: Fault,
+    /// The cause and the remedy.
+    cause: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Full,
+    Crawling,
+    /// An error, or a failure of the server's own tests.
+    Other,
+}
+
+impl Fault {
+    /// How long a primary must have it before it steps down. Standbys with the same fault have reported it by then.
+    fn patience(self) -> Duration {
+        Duration::from_secs(match self {
+            Self::Full => 5,
+            Self::Crawling => 14,
+            Self::Other => 30,
+        })
+    }
+
+    /// The number of failures in succession that suffices for a report, if it is less than usual.
+    fn attempts(self) -> u32 {
+        match self {
+            Self::Full => 1,
+            Self::Crawling => 2,
+            Self::Other => u32::MAX,
+        }
+    }
+}
 
 /// The condition of the data disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -140,92 +180,132 @@ pub(super) struct Monitor {
 impl Monitor {
     /// Returns when the disk responds again after the server was killed.
     pub async fn run(self) {
-        let (mut counted, mut failures, mut pause) = (None, Failures::default(), SHORT_INTERVAL);
-        let (mut failing_since, mut devices) = (None, vec![None; self.files.len()]);
+        let mut counted = None;
+        let mut failures = Failures::default();
+        let mut failing_since = None;
+        let mut devices = vec![None; self.files.len()];
+        let mut pause = SHORT_INTERVAL;
         while !self.condition.borrow().is_abandoned() {
             sleep(pause).await;
-            let (began, mut is_written, mut failure) = (task_clock::now(), true, None);
-            for (file, device) in self.files.iter().zip(&mut devices) {
-                if let Err(cause) = self.test(file, device).await {
-                    (is_written, failure) = (false, failure.or(cause));
-                }
-            }
-            // The disk has just responded, so this call does not wait for it.
-            if is_written && let Some(cause) = denied_access(&self.data) {
-                (is_written, failure) = (false, Some(cause));
-            }
+            let began = task_clock::now();
+            let result = self.test_all(&mut devices).await;
+            let is_written = result.is_ok();
+            let failure = result.err().flatten();
+            let fault = failure.as_ref().map_or(Fault::Other, |failure| failure.fault);
+
             // The directories may not exist before the server runs.
             let is_steady = matches!(self.reports.borrow().activity, Activity::Streaming | Activity::Primary);
             let has_disk_fault = failure.is_some() || self.outcomes.has_failed(Test::Session);
             let is_failing = is_steady && (has_disk_fault || self.outcomes.has_failed(Test::Admission));
             failing_since = is_failing.then(|| failing_since.unwrap_or(began));
-            if failing_since.is_some_and(|since| task_clock::now() >= since + FAILING_TIME)
-                && self.step_down(if has_disk_fault { Disk::Failed } else { Disk::Refusing })
-            {
+            let is_due = failing_since.is_some_and(|since| task_clock::now() >= since + fault.patience());
+            if is_due && self.step_down(if has_disk_fault { Disk::Failed } else { Disk::Refusing }) {
                 return;
             }
-            let is_known = failures.confirm(failure.is_some() && is_steady, Duration::ZERO) || is_written;
+
+            let is_confirmed = failures.confirm(failure.is_some() && is_steady, Duration::ZERO)
+                || failures.count() >= fault.attempts();
+            let is_known = is_confirmed || is_written;
             if is_known {
-                self.outcomes.record(Test::Write, failure);
+                self.outcomes.record(Test::Write, failure.map(|failure| failure.cause));
             } else if failures.count() == 0 {
                 self.outcomes.forget(Test::Write);
             }
             pause = if is_known && !is_failing { PROBE_INTERVAL } else { SHORT_INTERVAL };
+
             // A run has a position only after it has compared the counter with the state.
             let position = self.reports.borrow().position;
-            if position.is_some() && position != counted && self.raise_counter().await {
+            if position.is_some()
+                && position != counted
+                && self.raise_counter(devices.first().copied().flatten()).await
+            {
                 counted = position;
             }
         }
     }
 
-    /// Tests one disk, whose `device` is kept between tests. An error has no cause if the result is unknown.
-    async fn test(&self, file: &Path, device: &mut Option<u64>) -> Result<(), Option<String>> {
-        let (directory, began) = (file.parent().unwrap_or(file), task_clock::now());
-        let before = device.and_then(device::completed_requests);
-        let blocked = self.write(file, &[0; 512]).await?;
+    /// Tests each disk, and returns the first failure. An error has none if the result is unknown.
+    async fn test_all(&self, devices: &mut [Option<u64>]) -> Result<(), Option<Failure>> {
+        let mut result = Ok(());
+        for (file, device) in self.files.iter().zip(devices) {
+            if let Err(failure) = self.test(file, device).await {
+                result = Err(result.err().flatten().or(failure));
+            }
+        }
+        result?;
+
+        // The disks have just responded, so these calls do not wait for them.
+        self.test_reserve();
+        denied_access(&self.data).map_or(Ok(()), |cause| Err(Some(Failure { fault: Fault::Other, cause })))
+    }
+
+    fn test_reserve(&self) {
+        let directories = self.files.iter().filter_map(|file| file.parent()).chain([self.data.as_path()]);
+        let disks: Vec<_> = directories.map(|path| (path, device::space(path))).collect();
+        if let Some((path, _)) = disks.iter().find(|(_, space)| space.is_some_and(Space::is_low)) {
+            let cause = format!("the disk of {} is nearly full; free some space", path.display());
+            self.outcomes.record(Test::Reserve, Some(cause));
+        } else if disks.iter().all(|(_, space)| space.is_some_and(Space::is_ample)) {
+            self.outcomes.record(Test::Reserve, None);
+        } else {
+            self.outcomes.forget(Test::Reserve);
+        }
+    }
+
+    /// Tests one disk, whose `device` is kept between tests.
+    async fn test(&self, file: &Path, device: &mut Option<u64>) -> Result<(), Option<Failure>> {
+        let directory = file.parent().unwrap_or(file);
+        let began = task_clock::now();
+        let before = device.and_then(device::requests);
+        let written = self.write(file, &[0; 512], *device).await;
+        if matches!(written, Err(None)) {
+            return Err(None);
+        }
+
         // The disk has just responded, so these calls do not wait for it.
         *device = device::of(directory);
         if let Some(full) = [self.data.as_path(), directory].into_iter().find(|path| device::is_full(path)) {
-            return Err(Some(format!("the disk of {} is full; free some space", full.display())));
+            let cause = format!("the disk of {} is full; free some space", full.display());
+            return Err(Some(Failure { fault: Fault::Full, cause }));
         }
-        let requests = before.filter(|_| blocked >= CRAWLING_WRITE).and_then(|before| {
-            u32::try_from(device::completed_requests((*device)?)?.checked_sub(before)?).ok()
-        });
+        let blocked = written.map_err(|cause| cause.map(|cause| Failure { fault: Fault::Other, cause }))?;
+        if blocked < CRAWLING_WRITE {
+            return Ok(());
+        }
+
+        let counters = before.zip(device.and_then(device::requests));
+        let requests = counters.and_then(|(before, after)| after.completed.checked_sub(before.completed));
         let took = task_clock::now() - began;
-        if requests.is_some_and(|requests| Duration::from_secs(requests.into()) < took * BUSY_REQUESTS) {
-            return Err(Some(format!(
+        if requests.is_some_and(|requests| Duration::from_secs(requests) < took * BUSY_REQUESTS) {
+            let cause = format!(
                 "writes to the disk of {} take more than {} ms although it is not busy; check the host's storage",
                 directory.display(),
                 CRAWLING_WRITE.as_millis()
-            )));
+            );
+            return Err(Some(Failure { fault: Fault::Crawling, cause }));
         }
         Ok(())
     }
 
     /// Kills the server of a primary whose standbys would do better. A switchover would need several writes to the same disk.
     fn step_down(&self, cause: Disk) -> bool {
-        let is_due = self.may_step_down()
-            && self.directives.borrow().as_ref().is_some_and(|directive| directive.has_healthy_successor)
-            && *self.condition.borrow() == Disk::Working;
+        let is_due = self.has_healthy_successor() && *self.condition.borrow() == Disk::Working;
         if is_due {
             process_tree::kill_descendants(None);
             self.change(Disk::Working, cause);
-            log_line(format_args!(
-                "killed the server, because its write probe has failed for {} s",
-                FAILING_TIME.as_secs()
-            ));
+            log_line("killed the server, because its write probe keeps failing");
         }
         is_due
     }
 
-    async fn raise_counter(&self) -> bool {
+    async fn raise_counter(&self, device: Option<u64>) -> bool {
         let count = *self.counter.borrow();
         let Some(next) = self.directives.borrow().as_ref().map(|it| it.next_disk_count(count)) else {
             return false;
         };
         // A fixed length overwrites the old value within one sector.
-        let is_written = self.write(&self.counter_file, format!("{next:020}").as_bytes()).await.is_ok();
+        let is_written =
+            self.write(&self.counter_file, format!("{next:020}").as_bytes(), device).await.is_ok();
         if is_written {
             self.counter.send_replace(next);
         }
@@ -245,7 +325,12 @@ impl Monitor {
     /// The write is made by a child process, because the runner could not exit while one of its threads waits for the disk.
     /// On success the content is durable, and the result is the time for which the child waited for the disk and not for a CPU.
     /// An error has no cause if the write could not be attempted.
-    async fn write(&self, file: &Path, content: &[u8]) -> Result<Duration, Option<String>> {
+    async fn write(
+        &self,
+        file: &Path,
+        content: &[u8],
+        device: Option<u64>,
+    ) -> Result<Duration, Option<String>> {
         let mut command = process::command("dd");
         command.args(["bs=512", "count=1", "conv=notrunc,fsync"]).env("LC_ALL", "C").stdin(Stdio::piped());
         let Ok(mut job) = process::spawn(command.arg(format!("of={}", file.display()))) else {
@@ -255,6 +340,8 @@ impl Monitor {
         let (is_sent, started) = (input.write_all(content).await.is_ok(), task_clock::now());
         drop(input);
         let mut blocked = Duration::ZERO;
+        let completed = device.and_then(device::requests).map(|requests| requests.completed);
+        let mut progress = Progress { completed, at: started };
         loop {
             if let Ok(status) = timeout(TICK, job.0.wait()).await {
                 self.change(Disk::Stalled, Disk::Working);
@@ -270,13 +357,17 @@ impl Monitor {
             if waited >= SLOW_WRITE && self.change(Disk::Working, Disk::Stalled) {
                 log_line(format_args!("a write to {} is overdue", file.display()));
             }
-            if waited >= HUNG_WRITE {
-                let (shown, seconds) = (file.display(), HUNG_WRITE.as_secs());
+            let requests = device.and_then(device::requests);
+            let stuck = progress.stuck_for(requests);
+            let patience = if requests.is_some_and(|it| it.in_flight > 0) { STUCK_TIME } else { FROZEN_TIME };
+            if waited >= HUNG_WRITE || stuck >= SLOW_WRITE {
                 let cause =
-                    format!("a write to {shown} has taken more than {seconds} s; check the host's storage");
+                    format!("a write to {} does not complete; check the host's storage", file.display());
                 self.outcomes.record(Test::Write, Some(cause));
             }
-            let is_due = self.out_of_time.is_cancelled() || (waited >= HUNG_WRITE && self.may_step_down());
+            let is_due = self.out_of_time.is_cancelled()
+                || (waited >= HUNG_WRITE && self.may_step_down())
+                || (stuck >= patience && self.has_healthy_successor());
             if is_due && *self.condition.borrow() == Disk::Stalled {
                 // The server is killed first: the report of the new run is the statement that it no longer runs.
                 process_tree::kill_descendants(pid_of(&job.0));
@@ -289,9 +380,31 @@ impl Monitor {
         }
     }
 
+    fn has_healthy_successor(&self) -> bool {
+        self.may_step_down() && self.directives.borrow().as_ref().is_some_and(|it| it.has_healthy_successor)
+    }
+
     fn may_step_down(&self) -> bool {
         matches!(self.reports.borrow().activity, Activity::Promoting | Activity::Primary)
             && self.directives.borrow().as_ref().is_some_and(|directive| directive.may_step_down)
+    }
+}
+
+/// The last time at which a disk completed a request.
+struct Progress {
+    completed: Option<u64>,
+    at: Instant,
+}
+
+impl Progress {
+    /// How long the disk has completed no request; zero without the kernel's counters.
+    fn stuck_for(&mut self, requests: Option<Requests>) -> Duration {
+        let now = task_clock::now();
+        let completed = requests.map(|requests| requests.completed);
+        if completed.is_none() || completed != self.completed {
+            *self = Self { completed, at: now };
+        }
+        now - self.at
     }
 }
 

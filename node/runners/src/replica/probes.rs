@@ -51,6 +51,8 @@ pub(super) enum Test {
     Slots,
     /// A write to each disk.
     Write,
+    /// The free space of each disk.
+    Reserve,
     /// A write by a new session of the database.
     Session,
     /// The start of that session.
@@ -132,6 +134,7 @@ impl Outcomes {
                 | Test::RecoveryPoint => (kind::ARCHIVE_READ, None),
                 Test::Slots => (kind::SLOTS, None),
                 Test::Write | Test::Session | Test::Admission => (kind::WRITE, None),
+                Test::Reserve => (kind::RESERVE, None),
                 Test::Replay => (kind::REPLAY, None),
             };
             TestOutcome { kind: kind.to_owned(), peer, failure: failure.clone() }

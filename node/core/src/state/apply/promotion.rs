@@ -296,7 +296,7 @@ impl State {
         })
     }
 
-    /// Gives the node whose data is adopted a member, and begins the switchover for a drain or a failback.
+    /// Gives the node whose data is adopted a member, and begins the switchover for a drain, a filling disk or a failback.
     fn prepare(&self, name: &ServiceName, set: &mut ReplicaSet, context: &Context, events: &mut Vec<Event>) {
         let adopted = self.services.get(name).and_then(|service| self.adopting_node(&service.spec, set));
         if let Some(node) = adopted.filter(|node| set.member_on(*node).is_none()) {
@@ -313,6 +313,13 @@ impl State {
                 "service {name} is switching over to {}: {} is being drained",
                 context.name(to),
                 node.name
+            );
+            events.push(self.service_event(EventKind::SwitchoverStarted, name, message));
+        }
+        if let Some(to) = self.switch_over_for_space(name, set, context) {
+            let message = format!(
+                "service {name} is switching over to {}: the primary's disk is nearly full",
+                context.name(to)
             );
             events.push(self.service_event(EventKind::SwitchoverStarted, name, message));
         }

@@ -188,3 +188,30 @@ fn the_next_primary_does_not_step_down_at_once() {
         assert_eq!(steps_down(&mut world, outcomes), expected);
     }
 }
+
+/// Reports each member's `reserve` probe a minute later, and returns the members that are promoted.
+fn promoted_for_space(world: &mut World, outcomes: [Option<bool>; 3]) -> Vec<u64> {
+    world.wait(Duration::from_secs(60));
+    // The primary is the last to report.
+    for (member, has_passed) in [0, 1, 2].into_iter().zip(outcomes).rev() {
+        let outcome =
+            has_passed.map(|it| if it { Outcome::Passed } else { Outcome::failed("low".to_owned()) });
+        let probes =
+            outcome.map(|outcome| (Probe::of(kind::RESERVE, &name("db")), outcome)).into_iter().collect();
+        let report = HostReport { probes, ..HostReport::default() }.into();
+        world.must(Command::ReportHost { node: node(world, member), report });
+    }
+    settle(world).0
+}
+
+#[test]
+fn a_primary_on_a_filling_disk_moves_only_to_a_standby_with_clearly_more_room() {
+    let (ample, low) = (Some(true), Some(false));
+    for outcomes in [[low; 3], [low, None, None], [None, ample, ample], [ample, low, ample]] {
+        assert!(promoted_for_space(&mut running(3), outcomes).is_empty(), "{outcomes:?}");
+    }
+
+    let mut world = running(3);
+    assert_eq!(promoted_for_space(&mut world, [low, None, ample]), [2]);
+    assert!(promoted_for_space(&mut world, [low, None, low]).is_empty());
+}

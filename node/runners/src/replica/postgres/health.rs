@@ -8,11 +8,10 @@ use muster_core::promotion::Directive;
 use super::config::Role;
 use super::{Postgres, collations, tablespaces};
 use crate::replica::backend::{Error, Observation};
+use crate::replica::device;
 use crate::task_clock::{self, Instant};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// A disk is nearly full if both less than this and less than a twentieth of it is free.
-const LOW_SPACE_BYTES: u64 = 1 << 30;
 
 const QUERY: &str = "SELECT (SELECT string_agg(name, ' ') FROM pg_settings WHERE pending_restart) AS pending, \
     EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) entry \
@@ -140,9 +139,7 @@ fn read_only_override(data: &Path) -> Option<String> {
 }
 
 fn low_space(data: &Path) -> Option<String> {
-    let disk = nix::sys::statvfs::statvfs(data).ok()?;
-    let free = disk.blocks_available().saturating_mul(disk.fragment_size());
-    (free < LOW_SPACE_BYTES && disk.blocks_available() < disk.blocks() / 20).then(|| {
+    device::space(data)?.is_low().then(|| {
         format!(
             "the disk of {} is nearly full; free some space, because PostgreSQL stops when it is full",
             data.display()

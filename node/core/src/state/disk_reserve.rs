@@ -1,0 +1,46 @@
+//! Switches a primary over before its disk is full.
+
+use std::time::Duration;
+
+use super::{State, features};
+use crate::id::ServiceName;
+use crate::probe::{Outcome, Probe, kind};
+use crate::promotion::{Context, MemberId, ReplicaSet};
+
+/// A primary keeps its role for at least this long, so that failed switchovers do not follow one another at once.
+const MIN_TERM: Duration = Duration::from_secs(30);
+
+impl State {
+    /// The outcome of a member's `reserve` probe.
+    pub(super) fn reserve_of(&self, name: &ServiceName, set: &ReplicaSet, id: MemberId) -> Option<&Outcome> {
+        if !self.has_features(features::LEVEL_19_DISK_RESERVE) {
+            return None;
+        }
+        self.probe(set.members.get(&id)?.node?, &Probe::of(kind::RESERVE, name))
+    }
+
+    /// Begins a switchover if the primary's disk is nearly full, and a standby has clearly more room. Returns that standby.
+    pub(super) fn switch_over_for_space(
+        &self,
+        name: &ServiceName,
+        set: &mut ReplicaSet,
+        context: &Context,
+    ) -> Option<MemberId> {
+        let primary = set.primary()?;
+        self.reserve_of(name, set, primary.member)?.failure()?;
+
+        let service = self.services.get(name)?;
+        let is_steady = context.is_wanted && primary.is_open && context.now >= primary.since.plus(MIN_TERM);
+        if !is_steady || self.switchover_obstacle(service, set, context).is_some() {
+            return None;
+        }
+
+        let is_suitable = |id: &MemberId| {
+            self.reserve_of(name, set, *id) == Some(&Outcome::Passed)
+                && self.target_objection(service, set, context, *id).is_none()
+        };
+        let weight = |id: &MemberId| context.hosts.get(id).map(|host| host.weight);
+        let target = set.members.keys().copied().filter(is_suitable).max_by_key(weight)?;
+        set.request_switchover(context, Some(target)).ok()?
+    }
+}

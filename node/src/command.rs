@@ -187,6 +187,12 @@ pub enum Command {
         /// Socket of the agent
         socket: PathBuf,
     },
+    /// Pass connection attempts to the next host of a virtual IP (internal; used by the vip driver)
+    #[command(hide = true, name = muster_runners::vip::relay::SUBCOMMAND)]
+    RelayConnections {
+        /// Socket of the agent
+        socket: PathBuf,
+    },
     /// Test a container engine with a container (internal; used by the container probe)
     #[command(hide = true, name = container::probe::SUBCOMMAND)]
     ProbeContainer {

@@ -1,6 +1,7 @@
 //! Services of this node: the monitor of the host, the load balancer, the ingress, DNS and replicated volumes.
 
 mod balancer;
+mod client_lists;
 mod dns;
 mod freshness;
 mod ingress;
@@ -30,6 +31,7 @@ pub fn start(
     tasks.spawn(stop.clone().run_until_cancelled_owned(ingress));
     let pause = pause::run(config.node.run_dir.clone(), handles.published.structural_changes.clone());
     tasks.spawn(stop.clone().run_until_cancelled_owned(pause));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(client_lists::run(handles.clone())));
     tasks.spawn(dns::run(config.clone(), handles.clone(), stop.clone()));
     tasks.spawn(stop.clone().run_until_cancelled_owned(volumes::run(config, handles)));
 }

@@ -147,6 +147,8 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         }
         Command::FindReplacedFiles { socket } => muster_runners::replaced_files::run(&socket)
             .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
+        Command::RelayConnections { socket } => vip::relay::run(&socket)
+            .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
         Command::ProbeContainer { socket } => container::probe::run(&socket)
             .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
         Command::RegistryLogin { socket } => muster_runners::registry::run(&socket)

@@ -10,6 +10,7 @@ pub mod backup;
 mod bearer;
 mod call_summary;
 mod certificates;
+mod client_list;
 mod completion;
 mod conditions;
 mod context;

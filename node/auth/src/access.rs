@@ -112,6 +112,7 @@ pub const METHODS: &[(&str, Needs)] = &[
     ("/muster.v1.NodeLink/Renew", Node),
     ("/muster.v1.NodeLink/GetSecrets", Node),
     ("/muster.v1.NodeLink/AwaitRouting", Node),
+    ("/muster.v1.NodeLink/StoreClientList", Node),
     ("/muster.v1.NodeLink/GetUsage", Member),
     ("/muster.v1.NodeLink/GetSecretKey", Member),
     ("/muster.v1.NodeLink/LeaseAges", Voter),

@@ -41,6 +41,7 @@ pub mod slot;
 pub mod task_update;
 pub mod trial;
 pub mod trust;
+mod virtual_ips;
 pub mod voting;
 
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! Safe wrappers for the system calls that a virtual IP (VIP) holder needs: a TUN device that is removed when the holder exits, and
-//! a packet socket for ARP and NDP.
+//! packet sockets for ARP, NDP and TCP handshakes.
 
 pub mod frame;
 mod gateway;
+pub mod segment;
 
 use std::fs::File;
 use std::io;
@@ -19,6 +20,11 @@ const DEVICE_NAME: &[u8] = b"muster%d";
 const NAME_BYTES: usize = libc::IFNAMSIZ;
 /// The size of the rest of `ifreq` after the flags.
 const REST_BYTES: usize = 22;
+// The operations of BPF filters.
+const LOAD_BYTE: u16 = 0x30;
+const IF_EQUAL: u16 = 0x15;
+const IF_ANY_BIT: u16 = 0x45;
+const RETURN: u16 = 0x06;
 
 /// The address resolution protocol of an address family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,10 +77,29 @@ pub fn make_device() -> io::Result<(File, String)> {
 /// # Errors
 /// If the socket cannot be created, filtered or bound.
 pub fn open_socket(neighbours: Neighbours, interface: u32) -> io::Result<OwnedFd> {
-    let protocol = match neighbours {
-        Neighbours::V4 => libc::ETH_P_ARP,
-        Neighbours::V6 => libc::ETH_P_IPV6,
-    };
+    match neighbours {
+        Neighbours::V4 => open_packet_socket(libc::ETH_P_ARP, &mut [], interface),
+        Neighbours::V6 => open_packet_socket(libc::ETH_P_IPV6, &mut ndp_filter(), interface),
+    }
+}
+
+/// Opens a raw packet socket that receives only the TCP SYN segments of this address's family.
+///
+/// # Errors
+/// If the socket cannot be created, filtered or bound.
+pub fn open_syn_socket(address: IpAddr, interface: u32) -> io::Result<OwnedFd> {
+    // The offsets of the protocol number and of TCP's flags in a frame without IP options.
+    match address {
+        IpAddr::V4(_) => open_packet_socket(libc::ETH_P_IP, &mut syn_filter(23, 47), interface),
+        IpAddr::V6(_) => open_packet_socket(libc::ETH_P_IPV6, &mut syn_filter(20, 67), interface),
+    }
+}
+
+fn open_packet_socket(
+    protocol: libc::c_int,
+    filter: &mut [libc::sock_filter],
+    interface: u32,
+) -> io::Result<OwnedFd> {
     let protocol = u16::try_from(protocol).expect("it has 16 bits").to_be();
     let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
     // With protocol 0 the socket receives nothing until it is bound. Rebinding a socket that already receives takes 10 ms or more.
@@ -82,8 +107,8 @@ pub fn open_socket(neighbours: Neighbours, interface: u32) -> io::Result<OwnedFd
     let socket = Errno::result(unsafe { libc::socket(libc::AF_PACKET, kind, 0) })?;
     // SAFETY: as above.
     let socket = unsafe { OwnedFd::from_raw_fd(socket) };
-    if neighbours == Neighbours::V6 {
-        attach_ndp_filter(&socket)?;
+    if !filter.is_empty() {
+        attach_filter(&socket, filter)?;
     }
     let place = libc::sockaddr_ll {
         sll_family: u16::try_from(libc::AF_PACKET).expect("a small constant"),
@@ -100,15 +125,16 @@ pub fn open_socket(neighbours: Neighbours, interface: u32) -> io::Result<OwnedFd
     Ok(socket)
 }
 
-/// Attaches a BPF filter that passes only NDP. Otherwise all of the host's IPv6 traffic would wake the holder.
-fn attach_ndp_filter(socket: &OwnedFd) -> io::Result<()> {
+/// An instruction of a BPF filter, with the numbers of instructions that it skips if its condition is true and false.
+fn step(code: u16, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
+    libc::sock_filter { code, jt, jf, k }
+}
+
+/// Passes only NDP. Otherwise all of the host's IPv6 traffic would wake the holder.
+fn ndp_filter() -> [libc::sock_filter; 7] {
     const NEXT_HEADER: u32 = 20;
     const ICMP_TYPE: u32 = 54;
-    const LOAD_BYTE: u16 = 0x30;
-    const IF_EQUAL: u16 = 0x15;
-    const RETURN: u16 = 0x06;
-    let step = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
-    let mut steps = [
+    [
         step(LOAD_BYTE, 0, 0, NEXT_HEADER),
         step(IF_EQUAL, 0, 4, frame::ICMPV6.into()),
         step(LOAD_BYTE, 0, 0, ICMP_TYPE),
@@ -116,8 +142,23 @@ fn attach_ndp_filter(socket: &OwnedFd) -> io::Result<()> {
         step(IF_EQUAL, 0, 1, frame::ADVERTISEMENT.into()),
         step(RETURN, 0, 0, u32::MAX),
         step(RETURN, 0, 0, 0),
-    ];
-    let program = libc::sock_fprog { len: 7, filter: steps.as_mut_ptr() };
+    ]
+}
+
+fn syn_filter(protocol_offset: u32, flags_offset: u32) -> [libc::sock_filter; 6] {
+    [
+        step(LOAD_BYTE, 0, 0, protocol_offset),
+        step(IF_EQUAL, 0, 3, segment::TCP.into()),
+        step(LOAD_BYTE, 0, 0, flags_offset),
+        step(IF_ANY_BIT, 0, 1, segment::SYN.into()),
+        step(RETURN, 0, 0, u32::MAX),
+        step(RETURN, 0, 0, 0),
+    ]
+}
+
+fn attach_filter(socket: &OwnedFd, steps: &mut [libc::sock_filter]) -> io::Result<()> {
+    let len = u16::try_from(steps.len()).expect("a short filter");
+    let program = libc::sock_fprog { len, filter: steps.as_mut_ptr() };
     let length = libc::socklen_t::try_from(size_of::<libc::sock_fprog>()).expect("a small structure");
     // SAFETY: the program and its instructions outlive the call, which copies them.
     let attached = unsafe {

@@ -127,7 +127,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let (unclean_sender, unclean) = mpsc::channel(1);
     let paths = HostPaths::new(guard.clone(), &options);
     let (links, replica_reports) = replica::Links::new(&keeper, &options, &health_sender);
-    let drainer = draining::Drainer::new(&options, &state);
+    let drainer = draining::Drainer::new(&options, guard.clone(), &state);
     let (stop, parts) = (CancellationToken::new(), TaskTracker::new());
     let run = |part: BoxFuture<'static, ()>| drop(parts.spawn(stop.clone().run_until_cancelled_owned(part)));
     run(claims::watch(&options, state.clone(), local.clone(), Arc::clone(&submit)));

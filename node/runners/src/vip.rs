@@ -6,12 +6,15 @@
 //!
 //! The holder is not frozen during a suspension. It removes the address instead, on the guard's order (LEASES.md R29).
 
+pub mod client_list;
 mod connections;
 mod device;
 mod holder;
 mod interfaces;
 mod link;
 mod orders;
+pub mod relay;
+mod tickles;
 mod unannounced;
 
 pub(crate) use device::set_mac_address;

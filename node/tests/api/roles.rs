@@ -101,6 +101,7 @@ const ALLOWED_CALLERS: &[(&str, &str)] = &[
     ("NodeLink/Renew", "worker member voter"),
     ("NodeLink/GetSecrets", "worker member voter"),
     ("NodeLink/AwaitRouting", "worker member voter"),
+    ("NodeLink/StoreClientList", "worker member voter"),
     ("NodeLink/GetUsage", "member voter"),
     ("NodeLink/GetSecretKey", "member voter"),
     ("NodeLink/LeaseAges", "voter"),

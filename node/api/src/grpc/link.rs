@@ -59,6 +59,13 @@ impl NodeLink for Adapter {
         respond(self.0.await_routing(&context_of(&request), request.into_inner()).await)
     }
 
+    async fn store_client_list(
+        &self,
+        request: Request<v1::StoreClientListRequest>,
+    ) -> GrpcResult<v1::StoreClientListReply> {
+        respond(self.0.store_client_list(&context_of(&request), request.into_inner()).await)
+    }
+
     async fn get_usage(&self, request: Request<v1::GetUsageRequest>) -> GrpcResult<v1::GetUsageReply> {
         respond(self.0.get_usage(&context_of(&request), request.into_inner()).await)
     }

@@ -117,8 +117,8 @@ fn program() -> [[u8; 8]; LENGTH as usize] {
         instruction(LOAD_BYTE, protocol, start, 6, 0),
         instruction(LOAD_BYTE, flags, start, 40 + 13, 0),
         // Both versions.
-        instruction(SKIP_UNLESS_EQUAL, protocol, 0, 3, super::resets::TCP),
-        instruction(AND, flags, 0, 0, super::resets::RST),
+        instruction(SKIP_UNLESS_EQUAL, protocol, 0, 3, crate::lan::segment::TCP),
+        instruction(AND, flags, 0, 0, crate::lan::segment::RST),
         instruction(SKIP_IF_EQUAL, flags, 0, 1, 0),
         instruction(SET, verdict, 0, 0, 1),
         instruction(EXIT, 0, 0, 0, 0),

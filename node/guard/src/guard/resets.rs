@@ -7,7 +7,6 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::rc::Rc;
@@ -19,13 +18,9 @@ use nix::sys::socket::{
 
 use super::connections::{Connection, Connections, LIMIT_NS};
 use crate::clock;
-use crate::lan::frame::checksum;
+use crate::lan::segment;
 use crate::report::report;
 use crate::retry::until_known;
-
-/// The protocol number, and the flag of a reset.
-pub(super) const TCP: u8 = 6;
-pub(super) const RST: u8 = 4;
 
 const REPEAT_EVERY_NS: u64 = 1_000_000_000;
 /// The repetitions after the suspension has ended. They last as long as the leader waits for hosts that return late.
@@ -124,7 +119,7 @@ impl Resets {
         host.set_port(0);
         // A peer accepts only the exact number. If it expects one in between, it sends an ACK, which the address's owner resets.
         for number in [Some(highest), (lowest != highest).then_some(lowest)].into_iter().flatten() {
-            let (bytes, to) = (packet(*local, *peer, number), SockaddrStorage::from(host));
+            let (bytes, to) = (segment::reset(*local, *peer, number), SockaddrStorage::from(host));
             let _is_repeated = socket::sendto(reset.socket.as_raw_fd(), &bytes, &to, MsgFlags::MSG_DONTWAIT);
         }
         if reset.repeats > 0 && self.queue.len() < QUEUE_MAX {
@@ -146,26 +141,4 @@ fn raw_socket(namespace: &File, is_ipv4: bool) -> io::Result<OwnedFd> {
     let opened = opened?;
     let _keeps_the_default = socket::setsockopt(&opened, sockopt::SndBufForce, &SEND_BUFFER_BYTES);
     Ok(opened)
-}
-
-/// Builds a reset. The kernel completes the header of IPv4.
-fn packet(from: SocketAddr, to: SocketAddr, sequence_number: u32) -> Vec<u8> {
-    const HOPS: u8 = 64;
-    const TCP_BYTES: u8 = 20;
-    let octets = |address: SocketAddr| match address.ip() {
-        IpAddr::V4(ip) => ip.octets().to_vec(),
-        IpAddr::V6(ip) => ip.octets().to_vec(),
-    };
-    let addresses = [octets(from), octets(to)].concat();
-    let ports = [from.port(), to.port()].map(u16::to_be_bytes);
-    let start = [ports.as_flattened(), &sequence_number.to_be_bytes(), &[0; 4], &[TCP_BYTES << 2, RST, 0, 0]]
-        .concat();
-    // The pseudo-headers of both versions have the same sum.
-    let sum = checksum(&[&addresses[..], &[0, TCP, 0, TCP_BYTES], &start].concat());
-    let header: &[u8] = if from.is_ipv4() {
-        &[0x45, 0, 0, 0, 0, 0, 0, 0, HOPS, TCP, 0, 0]
-    } else {
-        &[0x60, 0, 0, 0, 0, TCP_BYTES, TCP, HOPS]
-    };
-    [header, &addresses, &start, &sum.to_be_bytes(), &[0; 2]].concat()
 }

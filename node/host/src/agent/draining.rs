@@ -1,6 +1,7 @@
 //! Observes draining instances: waits for the load balancers and DNS servers, then counts connections. Each instance decides
 //! from these observations when its drain ends (`instance/drain.rs`).
 
+mod relay;
 mod released_ports;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,10 +10,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use muster_base::routing::Routers;
 use muster_base::{blocking, clock};
 use muster_core::id::{Generation, Revision, SlotId};
-use muster_core::spec::ServiceSpec;
+use muster_core::spec::{ServiceSpec, VipSpec};
 use muster_core::state::State;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -21,6 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::released_ports::ReleasedPorts;
 use super::Options;
 use crate::connections::{Counts, Namespace, Sockets, Table};
+use crate::guard_link::GuardLink;
 
 /// The shortest pause between two counts.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
@@ -46,6 +49,8 @@ pub(super) struct Subject {
     pub loopback_address: Option<IpAddr>,
     /// The virtual IPs whose connections are awaited instead.
     pub addresses: Vec<IpAddr>,
+    /// The virtual IPs whose connection attempts are passed to their next host.
+    pub relayed: Vec<VipSpec>,
 }
 
 /// An observation of a drain.
@@ -55,8 +60,8 @@ pub(super) enum Progress {
     Routed,
     /// The number of connections has changed, or cannot be determined.
     Counted(Result<Counts, String>),
-    /// The virtual IPs have no connection, or their connections cannot be counted.
-    AddressesIdle,
+    /// The virtual IPs may move: their relays run, and no connection is awaited.
+    AddressesReady,
 }
 
 type Observation = (SlotId, Generation, Progress);
@@ -71,6 +76,7 @@ pub(super) struct Drainer {
 }
 
 struct Shared {
+    guard: GuardLink,
     routers: Arc<dyn Routers>,
     state: watch::Receiver<Arc<State>>,
     observations: mpsc::Sender<Observation>,
@@ -86,10 +92,11 @@ struct Sample {
 }
 
 impl Drainer {
-    pub fn new(options: &Options, state: &watch::Receiver<Arc<State>>) -> Self {
+    pub fn new(options: &Options, guard: GuardLink, state: &watch::Receiver<Arc<State>>) -> Self {
         let (sender, observations) = mpsc::channel(OBSERVATIONS_MAX);
         let routers = Arc::clone(&options.routers);
-        let shared = Shared { routers, state: state.clone(), observations: sender, host: Mutex::default() };
+        let shared =
+            Shared { guard, routers, state: state.clone(), observations: sender, host: Mutex::default() };
         Self {
             shared: Arc::new(shared),
             observers: BTreeMap::new(),
@@ -133,12 +140,19 @@ impl Shared {
     }
 
     async fn observe(self: Arc<Self>, slot: SlotId, subject: Subject) {
-        if !subject.addresses.is_empty() {
+        // The relays start first, so that the stop follows a moment without connections at once.
+        if self.state.borrow().wants(&slot) {
+            join_all(subject.relayed.iter().map(|vip| relay::start(&self.guard, vip))).await;
+        }
+        let is_front = !subject.addresses.is_empty();
+        if is_front {
             until_idle(&subject.addresses).await;
-            let _has_stopped =
-                self.observations.send((slot, subject.generation, Progress::AddressesIdle)).await;
+        }
+        let ready = (slot.clone(), subject.generation, Progress::AddressesReady);
+        if self.observations.send(ready).await.is_err() || is_front {
             return;
         }
+
         if let Some(revision) = self.revision_to_await(&slot, &subject) {
             self.routers.await_revision(revision).await;
         }

@@ -5,6 +5,7 @@ use std::path::Path;
 use muster_base::pause_file;
 use muster_core::spec::VipSpec;
 use muster_guard::protocol as guard;
+use muster_runners::vip::client_list::{self, ClientList};
 
 use super::StartOrder;
 use super::under_guard::environment;
@@ -25,10 +26,14 @@ pub(super) fn work(
     argv.extend(options.into_iter().filter_map(|(name, value)| Some([name.to_owned(), value?])).flatten());
     argv.extend((!vip.conflict_check).then(|| "--skip-conflict-check".to_owned()));
     argv.extend((!vip.announce).then(|| "--unannounced".to_owned()));
-    let pause = run_dir.map(|dir| {
-        (pause_file::VARIABLE.to_owned(), dir.join(pause_file::NAME).display().to_string().into())
+    let files = run_dir.into_iter().flat_map(|dir| {
+        [
+            (pause_file::VARIABLE, dir.join(pause_file::NAME)),
+            (client_list::VARIABLE, ClientList::path(dir, vip.address)),
+        ]
     });
-    guard::TaskSpec { argv, env: environment(order, pause.into_iter()), ..guard::TaskSpec::default() }
+    let variables = files.map(|(name, path)| (name.to_owned(), path.display().to_string().into()));
+    guard::TaskSpec { argv, env: environment(order, variables), ..guard::TaskSpec::default() }
 }
 
 #[cfg(test)]

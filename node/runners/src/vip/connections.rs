@@ -1,4 +1,4 @@
-//! Resets the TCP connections of an address before it is removed.
+//! Lists the TCP connections of an address, and resets them before it is removed.
 //!
 //! Without the address, a server can no longer close them. A client that awaits a response sends nothing, so it would never
 //! learn of the move.
@@ -7,12 +7,13 @@
 mod tests;
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::socket::SockProtocol;
 
+use super::client_list::Connection;
 use super::device::{Device, IPV4, IPV6, Kernel};
 use crate::task_clock;
 
@@ -35,6 +36,23 @@ const LIMIT: Duration = Duration::from_millis(250);
 pub(super) fn close_all(device: &Device) -> io::Result<()> {
     let stopped = device.stop_receiving();
     reset(device.address).and(stopped)
+}
+
+/// The established connections that have this local address.
+pub(super) fn established(address: IpAddr) -> io::Result<Vec<Connection>> {
+    let sockets = [list(IPV4, address)?, list(IPV6, address)?].concat();
+    Ok(sockets.iter().filter_map(|(family, id)| connection_of(*family, id)).collect())
+}
+
+fn connection_of(family: u8, id: &SocketId) -> Option<Connection> {
+    let port_at = |offset: usize| id[offset..].first_chunk().copied().map(u16::from_be_bytes);
+    let remote = &id[20..];
+    let client = if family == IPV4 {
+        IpAddr::from(*remote.first_chunk::<4>()?)
+    } else {
+        IpAddr::from(*remote.first_chunk::<16>()?).to_canonical()
+    };
+    Some(Connection { port: port_at(0)?, client: SocketAddr::new(client, port_at(2)?) })
 }
 
 /// Resets the connections, and then those that were established meanwhile. It needs `CONFIG_INET_DIAG_DESTROY`.

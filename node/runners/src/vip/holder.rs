@@ -14,6 +14,7 @@ use super::device::{self, Device};
 use super::interfaces::Interfaces;
 use super::link::{Link, Received};
 use super::orders::Orders;
+use super::tickles::Tickles;
 use super::{HoldError, LEASE_VARIABLE};
 use muster_base::{clock, pause_file};
 
@@ -132,6 +133,7 @@ impl<'a> Holder<'a> {
     /// Serves until the task is stopped or clients cannot reach the address.
     pub fn serve(&mut self) -> Result<(), HoldError> {
         let mut check_at = self.started + CHECK_EVERY;
+        let mut tickles = Tickles::start(self.vip.address, self.log);
         loop {
             if let Some(Order::Withdraw(number)) = self.orders.take() {
                 self.suspend(number)?;
@@ -144,7 +146,9 @@ impl<'a> Holder<'a> {
             if self.announcements.take_due(now) {
                 self.announce()?;
             }
-            let limit = check_at.min(self.announcements.next).saturating_duration_since(clock::monotonic());
+            let tickle_at = tickles.as_mut().and_then(Tickles::send_due).unwrap_or(check_at);
+            let wake_at = check_at.min(self.announcements.next).min(tickle_at);
+            let limit = wake_at.saturating_duration_since(clock::monotonic());
             match self.link.receive(limit, self.orders)? {
                 None => {}
                 Some(Received::Gateway) => self.probes_lost = 0,

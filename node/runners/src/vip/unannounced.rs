@@ -2,12 +2,13 @@
 
 use std::net::IpAddr;
 
-use muster_base::notify;
+use muster_base::{clock, notify};
 use muster_guard::withdrawal::Order;
 
 use super::device::Device;
 use super::holder::CHECK_EVERY;
 use super::orders::{IDLE_WAIT, Orders};
+use super::tickles::Tickles;
 use super::{GONE_WITHIN, HoldError, Interfaces, LOOKED_EVERY, is_absent, until_free};
 
 /// Holds the address until a signal ends this process, and restores it if it is removed.
@@ -19,8 +20,11 @@ pub(super) fn hold(address: IpAddr, orders: &Orders, log: &dyn Fn(&str)) -> Resu
     let mut device = Device::with(address)?;
     log(&format!("{address} is held as {}, and is not announced", device.name));
     notify::ready();
+    let mut tickles = Tickles::start(address, log);
     loop {
-        orders.wait(CHECK_EVERY)?;
+        let tickle_at = tickles.as_mut().and_then(Tickles::send_due);
+        let pause = tickle_at.map_or(CHECK_EVERY, |at| at.saturating_duration_since(clock::monotonic()));
+        orders.wait(pause.min(CHECK_EVERY))?;
         if let Some(Order::Withdraw(number)) = orders.take() {
             device.withdraw()?;
             orders.stay_withdrawn(number, idle)?;

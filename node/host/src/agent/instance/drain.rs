@@ -8,7 +8,8 @@
 //! A primary with a task of its own, such as the gate of connection poolers, takes the first step even if no port drains.
 //!
 //! A service that consists of virtual IPs serves through the ingress or the load balancer. It waits for a moment without connections
-//! to its addresses, because a move ends the requests in progress.
+//! to its addresses, because a move ends the requests in progress. It also waits for the start of the relay of its connection attempts,
+//! as does a primary with a virtual IP.
 //!
 //! Nothing is stored. A restarted agent begins again, and deducts the time since the revocation from `drain`.
 
@@ -19,7 +20,7 @@ use std::time::Duration;
 use muster_base::routing::ROUTING_TIME;
 use muster_core::lifecycle::{Report as Seen, TaskState};
 use muster_core::spec::duration::Time;
-use muster_core::spec::{Driver, ServedBy, TaskSpec};
+use muster_core::spec::{Driver, ServedBy, TaskSpec, VipSpec};
 use muster_core::state::slot::InstanceState;
 use tokio::time::Instant;
 
@@ -62,7 +63,7 @@ pub(super) struct Wait {
     elapsed: Duration,
     /// The latest count, or the reason why there is none.
     counts: Result<Counts, String>,
-    /// Until when the connections to the virtual IPs are awaited; `None` once there were none.
+    /// Until when [`Progress::AddressesReady`] is awaited; `None` once it has come.
     addresses_until: Option<Instant>,
     started_at: Instant,
 }
@@ -106,7 +107,7 @@ impl Wait {
         match progress {
             Progress::Routed => self.routed_at = self.routed_at.min(now),
             Progress::Counted(counts) => self.counts = counts,
-            Progress::AddressesIdle => self.addresses_until = None,
+            Progress::AddressesReady => self.addresses_until = None,
         }
     }
 
@@ -162,6 +163,12 @@ fn front_addresses(placed: &Placed) -> Vec<IpAddr> {
     if is_front { addresses } else { Vec::new() }
 }
 
+/// The announced virtual IPs whose next host already listens when it takes them. Elsewhere, a relayed connection could be refused.
+fn relayed_vips(placed: &Placed) -> Vec<VipSpec> {
+    let listens_first = placed.primary.is_some() || !front_addresses(placed).is_empty();
+    placed.spec.vips().filter(|vip| listens_first && vip.announce).cloned().collect()
+}
+
 /// Whether some task is running, and none has been signalled.
 fn can_serve(life: &Life) -> bool {
     let tasks = life.cycle.tasks();
@@ -176,10 +183,14 @@ impl Instance {
     pub(super) fn drain(&mut self, now: Instant, view: &GuardView) -> Option<Instant> {
         let planned = self.planned_stop(view);
         let (limits, waits) = (planned.map(limits).unwrap_or_default(), planned.is_some_and(awaits_routing));
-        let is_front = planned.is_some_and(|placed| !front_addresses(placed).is_empty());
+        let has_addresses = planned
+            .is_some_and(|placed| !front_addresses(placed).is_empty() || !relayed_vips(placed).is_empty());
         let is_ready = self.was_ready();
         let life = self.life.as_mut()?;
-        if matches!(life.drain, Drain::NotStarted) && is_ready && (waits || is_front || !limits.is_empty()) {
+        if matches!(life.drain, Drain::NotStarted)
+            && is_ready
+            && (waits || has_addresses || !limits.is_empty())
+        {
             life.drain = Drain::Waiting(Wait::new(now, self.wanted.revoked_for));
             if !limits.is_empty() {
                 let (restarts, message) = (life.cycle.restart_count(), Some(DRAINING.to_owned()));
@@ -190,7 +201,7 @@ impl Instance {
             Drain::Ended(_) => return None,
             Drain::Waiting(wait) if !limits.is_empty() => wait.decide(&limits, now),
             Drain::Waiting(wait) if waits && now < wait.routed_at => Decision::WaitUntil(wait.routed_at),
-            Drain::Waiting(Wait { addresses_until: Some(until), .. }) if is_front && now < *until => {
+            Drain::Waiting(Wait { addresses_until: Some(until), .. }) if has_addresses && now < *until => {
                 Decision::WaitUntil(*until)
             }
             Drain::NotStarted | Drain::Waiting(_) => Decision::Stop(None),
@@ -244,6 +255,7 @@ impl Instance {
             ports: limits(placed).into_keys().collect(),
             loopback_address: self.wanted.loopback_address,
             addresses: front_addresses(placed),
+            relayed: relayed_vips(placed),
         })
     }
 

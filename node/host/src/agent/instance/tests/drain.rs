@@ -131,7 +131,7 @@ fn a_busy_address_moves_two_seconds_after_a_change_of_a_primary_and_within_a_lim
 #[test]
 fn an_idle_address_moves_during_a_change_of_a_primary() {
     let mut scene = moving_address();
-    scene.instance.take_drain_progress(Progress::AddressesIdle, scene.at(11));
+    scene.instance.take_drain_progress(Progress::AddressesReady, scene.at(11));
     scene.instance.take_primary_change(scene.at(70), scene.at(11));
     assert_eq!(scene.stops(11), None);
 }

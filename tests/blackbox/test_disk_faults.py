@@ -75,8 +75,11 @@ def test_a_short_freeze_for_a_snapshot_moves_nothing(site):
 @pytest.mark.parametrize("layer", ["data", "outer"])
 def test_a_freeze_or_a_hang_of_all_disks_moves_nothing(site, layer):
     primary, *_ = site.settle()
-    with frozen(site.nodes, layer):
-        keeps_its_role(site, primary, 20)
+    with frozen([primary], layer):
+        with frozen([host for host in site.nodes if host is not primary], layer):
+            keeps_its_role(site, primary, 20)
+        # The primary's disk is the last to recover.
+        keeps_its_role(site, primary, 3)
     assert site.settle()[0] is primary
 
 

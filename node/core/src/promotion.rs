@@ -83,6 +83,8 @@ pub struct ReplicaSet {
     pub stale_nodes: BTreeSet<NodeId>,
     /// The waits of `failback = "auto"`.
     pub failback: failback::FailbackRecord,
+    /// When the latest switchover for a filling disk began.
+    pub space_switchover: Option<Timestamp>,
 }
 
 /// One instance and its copy of the data.
@@ -334,6 +336,7 @@ impl ReplicaSet {
             slots: slots::SlotRecord::default(),
             stale_nodes: BTreeSet::new(),
             failback: failback::FailbackRecord::default(),
+            space_switchover: None,
         }
     }
 

@@ -299,7 +299,7 @@ fn of_node(status: &Status, node: &Node) -> Vec<Finding> {
         let message = format!(
             "the lease of {name} fell to {least} of {ttl} ms within the last 10 minutes, so its services nearly stopped"
         );
-        let remedy = format!("check its CPU load and network, or {}", longer_lease(status, least, ttl));
+        let remedy = format!("check the host and its network, or {}", longer_lease(status, least, ttl));
         found.push(warning(kind::LEASE_SHORT, message).with_remedy(remedy));
     }
     for blocked in node.drain.iter().flat_map(|drain| &drain.blocked) {

@@ -247,7 +247,7 @@ fn a_gap_is_remembered_unless_other_hosts_were_silent_too() {
 
         // The other hosts return first.
         for (ms, own_ms, others_ms) in
-            [(0, 10, 10), (300, 300, 10), (600, 600, others_ms), (850, 850, 10), (900, 20, 10)]
+            [(0, 10, 10), (300, 300, 10), (600, 600, others_ms), (850, 850, 10), (1200, 20, 10)]
         {
             detector.poll(at(ms));
             for voter in 1..=3 {
@@ -259,19 +259,19 @@ fn a_gap_is_remembered_unless_other_hosts_were_silent_too() {
                 );
             }
         }
-        assert_eq!(detector.health(at(900), SESSION).expect("open").least.as_millis(), least_ms);
+        assert_eq!(detector.health(at(1200), SESSION).expect("open").least.as_millis(), least_ms);
     }
 }
 
 #[test]
 fn a_new_leader_remembers_an_earlier_gap_only_if_the_lease_has_survived_it() {
-    for (age_ms, least_ms) in [(800, 200), (5000, 980)] {
+    for (age_ms, least_ms) in [(700, 300), (5000, 980)] {
         let mut detector = detector();
-        for (ms, age_ms) in [(0, age_ms), (100, 20)] {
+        for (ms, age_ms) in [(0, age_ms), (200, 20)] {
             detector.poll(at(ms));
             (1..=3).for_each(|voter| report(&mut detector, ms, voter, age_ms, None));
         }
-        assert_eq!(detector.health(at(100), SESSION).expect("open").least.as_millis(), least_ms);
+        assert_eq!(detector.health(at(200), SESSION).expect("open").least.as_millis(), least_ms);
     }
 }
 

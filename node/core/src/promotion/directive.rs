@@ -46,6 +46,8 @@ pub struct Directive {
     pub may_step_down: bool,
     /// Whether a primary whose disk is full or too slow must exit, because the standbys would do better (P18).
     pub has_healthy_successor: bool,
+    /// The same for a disk that completes no request. Load does not cause that, so recent failures of other members do not count.
+    pub has_healthy_standbys: bool,
     /// Whether the service should run, so that another promotion follows the stop of a primary.
     pub is_wanted: bool,
     /// The host name or IP address of each member that has a node.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Activity, Member, MemberId, Quorum, ReplicaSet};
+use super::{Activity, Context, Member, MemberId, Quorum, ReplicaSet};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::probe::{Outcome, Probe, kind};
 use crate::spec::WhenAlone;
@@ -24,6 +24,14 @@ pub struct FailedProbe {
     pub unfit: Option<MemberId>,
     /// The probe, its hosts, the cause and the remedy.
     pub text: String,
+}
+
+impl ReplicaSet {
+    /// Whether the next primary could commit without the present one as its standby.
+    pub(crate) fn commits_without_primary(&self, context: &Context) -> bool {
+        let confirmers_left = u32::try_from(self.quorum.members.len().saturating_sub(2)).unwrap_or(u32::MAX);
+        confirmers_left >= self.quorum.confirmed_by || context.policy.when_alone == WhenAlone::GoOn
+    }
 }
 
 impl State {
@@ -60,7 +68,7 @@ impl State {
     }
 
     /// P18: whether this is a primary with a failed `write` probe, and a failover would restore commits without losing one.
-    pub(crate) fn has_healthy_successor(&self, slot: &SlotId, set: &ReplicaSet) -> bool {
+    pub(crate) fn has_healthy_standbys(&self, slot: &SlotId, set: &ReplicaSet) -> bool {
         let (name, write) = (&slot.service, Probe::of(kind::WRITE, &slot.service));
         let outcome = |id: MemberId| self.probe(set.members.get(&id)?.node?, &write);
         if !set.is_primary(slot.index) || outcome(slot.index).is_none_or(|it| *it == Outcome::Passed) {
@@ -73,21 +81,22 @@ impl State {
                 && set.members.get(id).is_some_and(|member| member.report.problem.is_none())
                 && context.hosts.get(id).is_some_and(|host| host.failed_probe.is_none() && !host.is_leaving)
         };
-        // A fault that follows the role, such as a load that fills every disk, has recently ended another primary.
-        let has_just_restarted = self.slots_of(name).filter(|(id, _)| *id != slot).any(|(_, other)| {
-            let is_recent = |since: Timestamp| self.now.since(since) < STEP_DOWN_PAUSE;
-            other.failures.last().is_some_and(|failure| is_recent(failure.at))
-                || other.current().is_some_and(|it| it.observed.restarts > 0 && is_recent(it.observed.since))
-        });
         // Any standby can win the election, so all must be healthy.
         let Quorum { members, confirmed_by } = &set.quorum;
         let mut standbys = members.iter().filter(|id| **id != slot.index);
-        let confirmers_left = u32::try_from(members.len().saturating_sub(2)).unwrap_or(u32::MAX);
         set.next_quorum.is_none()
             && *confirmed_by > 0
-            && (confirmers_left >= *confirmed_by || context.policy.when_alone == WhenAlone::GoOn)
+            && set.commits_without_primary(&context)
             && standbys.all(is_healthy)
-            && !has_just_restarted
+    }
+
+    /// P18: a fault that follows the role, such as a load that fills every disk, may have recently ended another primary.
+    pub(crate) fn has_recently_failed_peer(&self, slot: &SlotId) -> bool {
+        let is_recent = |since: Timestamp| self.now.since(since) < STEP_DOWN_PAUSE;
+        self.slots_of(&slot.service).filter(|(id, _)| *id != slot).any(|(_, other)| {
+            other.failures.last().is_some_and(|failure| is_recent(failure.at))
+                || other.current().is_some_and(|it| it.observed.restarts > 0 && is_recent(it.observed.since))
+        })
     }
 
     /// The probes of a promotable service that have recently failed.

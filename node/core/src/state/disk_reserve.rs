@@ -1,14 +1,10 @@
 //! Switches a primary over before its disk is full.
 
-use std::time::Duration;
-
 use super::{State, features};
 use crate::id::ServiceName;
 use crate::probe::{Outcome, Probe, kind};
+use crate::promotion::probes::STEP_DOWN_PAUSE;
 use crate::promotion::{Context, MemberId, ReplicaSet};
-
-/// A primary keeps its role for at least this long, so that failed switchovers do not follow one another at once.
-const MIN_TERM: Duration = Duration::from_secs(30);
 
 impl State {
     /// The outcome of a member's `reserve` probe.
@@ -30,8 +26,16 @@ impl State {
         self.reserve_of(name, set, primary.member)?.failure()?;
 
         let service = self.services.get(name)?;
-        let is_steady = context.is_wanted && primary.is_open && context.now >= primary.since.plus(MIN_TERM);
+        let is_steady = context.is_wanted && primary.is_open;
         if !is_steady || self.switchover_obstacle(service, set, context).is_some() {
+            return None;
+        }
+        // The last attempt has failed, or the fault follows the role, as with a query that writes large temporary files.
+        if set.space_switchover.is_some_and(|at| context.now < at.plus(STEP_DOWN_PAUSE)) {
+            return None;
+        }
+        // The old primary may need a new copy, for which it has no room.
+        if !set.commits_without_primary(context) {
             return None;
         }
 
@@ -41,6 +45,8 @@ impl State {
         };
         let weight = |id: &MemberId| context.hosts.get(id).map(|host| host.weight);
         let target = set.members.keys().copied().filter(is_suitable).max_by_key(weight)?;
-        set.request_switchover(context, Some(target)).ok()?
+        set.request_switchover(context, Some(target)).ok()??;
+        set.space_switchover = Some(context.now);
+        Some(target)
     }
 }

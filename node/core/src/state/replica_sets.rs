@@ -162,6 +162,7 @@ impl State {
         let settings = postgres.map(|postgres| self.effective_settings(postgres, node)).unwrap_or_default();
         // A pause stops no service (R16).
         let may_step_down = directive.may_step_down && self.pause.is_none();
+        let has_healthy_standbys = may_step_down && self.has_healthy_standbys(slot, set);
         let incarnation = self.cluster.as_ref().map_or(0, |cluster| cluster.incarnation.0);
         Some(Directive {
             peers: self.member_addresses(set),
@@ -172,7 +173,8 @@ impl State {
             incarnation,
             slots: self.has_features(features::LEVEL_14_POSTGRES_SLOTS).then(|| set.slot_order(slot.index)),
             may_step_down,
-            has_healthy_successor: may_step_down && self.has_healthy_successor(slot, set),
+            has_healthy_successor: has_healthy_standbys && !self.has_recently_failed_peer(slot),
+            has_healthy_standbys,
             is_wanted: service.wanted,
             lineage: postgres.and(self.data_backups.open_lineage(&slot.service)).map(|it| it.path.clone()),
             rpo: service.spec.rpo,
@@ -222,6 +224,7 @@ impl State {
             }
             self.replica_set(name, now).is_some_and(|(set, context)| {
                 let mut later = set.clone();
+                self.switch_over_for_space(name, &mut later, &context);
                 self.advance_failback(name, &mut later, &context);
                 later.advance::<Sound>(&context);
                 later != *set

@@ -42,6 +42,8 @@ const HUNG_WRITE: Duration = Duration::from_secs(30);
 const STUCK_TIME: Duration = Duration::from_secs(12);
 /// The same if the disk has no requests, because its file system is frozen. A freeze for a snapshot usually ends within 10 s.
 const FROZEN_TIME: Duration = Duration::from_secs(15);
+/// Both apply once the standbys have passed for this long. After a shared fault, the primary's disk may be the last to recover.
+const SUCCESSOR_TIME: Duration = Duration::from_secs(5);
 /// A write that waits this long for the disk fails the test, unless the disk is busy.
 const CRAWLING_WRITE: Duration = Duration::from_millis(750);
 /// A disk that completes this many requests a second is busy. Its standbys' disks would be no faster under that load.
@@ -199,7 +201,12 @@ impl Monitor {
             let is_failing = is_steady && (has_disk_fault || self.outcomes.has_failed(Test::Admission));
             failing_since = is_failing.then(|| failing_since.unwrap_or(began));
             let is_due = failing_since.is_some_and(|since| task_clock::now() >= since + fault.patience());
-            if is_due && self.step_down(if has_disk_fault { Disk::Failed } else { Disk::Refusing }) {
+            // One slow write may be the end of a freeze.
+            let is_repeated = fault != Fault::Crawling || failures.count() > 0;
+            if is_due
+                && is_repeated
+                && self.step_down(if has_disk_fault { Disk::Failed } else { Disk::Refusing })
+            {
                 return;
             }
 
@@ -342,6 +349,7 @@ impl Monitor {
         let mut blocked = Duration::ZERO;
         let completed = device.and_then(device::requests).map(|requests| requests.completed);
         let mut progress = Progress { completed, at: started };
+        let mut last_without_successor = started;
         loop {
             if let Ok(status) = timeout(TICK, job.0.wait()).await {
                 self.change(Disk::Stalled, Disk::Working);
@@ -358,16 +366,21 @@ impl Monitor {
                 log_line(format_args!("a write to {} is overdue", file.display()));
             }
             let requests = device.and_then(device::requests);
-            let stuck = progress.stuck_for(requests);
+            // An idle disk is no evidence while the write waits for a CPU.
+            let stuck = progress.stuck_for(requests).min(blocked);
             let patience = if requests.is_some_and(|it| it.in_flight > 0) { STUCK_TIME } else { FROZEN_TIME };
             if waited >= HUNG_WRITE || stuck >= SLOW_WRITE {
                 let cause =
                     format!("a write to {} does not complete; check the host's storage", file.display());
                 self.outcomes.record(Test::Write, Some(cause));
             }
+            if !self.has_healthy_standbys() {
+                last_without_successor = task_clock::now();
+            }
+            let has_proven_successor = task_clock::now() >= last_without_successor + SUCCESSOR_TIME;
             let is_due = self.out_of_time.is_cancelled()
                 || (waited >= HUNG_WRITE && self.may_step_down())
-                || (stuck >= patience && self.has_healthy_successor());
+                || (stuck >= patience && has_proven_successor);
             if is_due && *self.condition.borrow() == Disk::Stalled {
                 // The server is killed first: the report of the new run is the statement that it no longer runs.
                 process_tree::kill_descendants(pid_of(&job.0));
@@ -382,6 +395,10 @@ impl Monitor {
 
     fn has_healthy_successor(&self) -> bool {
         self.may_step_down() && self.directives.borrow().as_ref().is_some_and(|it| it.has_healthy_successor)
+    }
+
+    fn has_healthy_standbys(&self) -> bool {
+        self.may_step_down() && self.directives.borrow().as_ref().is_some_and(|it| it.has_healthy_standbys)
     }
 
     fn may_step_down(&self) -> bool {

@@ -28,6 +28,8 @@ const MOVE_TIME: Duration = Duration::from_secs(15);
 /// How long frames are passed on after the announcement, for neighbours that miss its first copies.
 const LINGER_TIME: Duration = Duration::from_millis(1500);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// An older frame is dropped, because this host has probably served it.
+const MAX_AGE: Duration = Duration::from_secs(5);
 /// The most frames that are kept. The clients of older ones retransmit.
 const MAX_FRAMES: usize = 1024;
 
@@ -83,15 +85,17 @@ fn relay(address: IpAddr, link: &Link, syns: &OwnedFd) -> Result<(), HoldError> 
             end = clock::monotonic() + LINGER_TIME;
         }
 
+        let now = clock::monotonic();
         let mut bytes = [0; frame::BYTES_MAX];
         for _ in 0..MAX_FRAMES {
             let Ok(length) = recv(syns.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) else { break };
-            kept.extend(Syn::read(&bytes[..length], address, link.interface.mac));
+            kept.extend(Syn::read(&bytes[..length], address, link.interface.mac).map(|syn| (now, syn)));
         }
+        kept.retain(|(received, _)| now < *received + MAX_AGE);
         kept.drain(..kept.len().saturating_sub(MAX_FRAMES));
 
         if let Some(mac) = next_host {
-            kept.drain(..).try_for_each(|syn| link.send(&syn.redirected(mac)))?;
+            kept.drain(..).try_for_each(|(_, syn)| link.send(&syn.redirected(mac)))?;
         }
     }
     Ok(())

@@ -14,6 +14,7 @@ use muster_core::promotion::{
 use muster_core::spec::driver::postgres::{CopySettings, Directories, PgBackRest, Programs, Tls};
 use muster_core::spec::{Confirmations, PostgresSpec, Replication, RoleSpec, WhenAlone};
 use muster_core::state::replica_sets::PromotionCommand;
+use muster_core::time::Timestamp;
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
@@ -341,8 +342,13 @@ fn upgrade() -> BoxedStrategy<Upgrade> {
 }
 
 pub fn replica_set() -> BoxedStrategy<ReplicaSet> {
-    (set_without_upgrade(), option::of(upgrade()), failback_record())
-        .prop_map(|(set, upgrade, failback)| ReplicaSet { upgrade: upgrade.map(Box::new), failback, ..set })
+    (set_without_upgrade(), option::of(upgrade()), failback_record(), any::<Option<u64>>())
+        .prop_map(|(set, upgrade, failback, space)| ReplicaSet {
+            upgrade: upgrade.map(Box::new),
+            failback,
+            space_switchover: space.map(Timestamp),
+            ..set
+        })
         .boxed()
 }
 
@@ -432,6 +438,7 @@ fn set_without_upgrade() -> BoxedStrategy<ReplicaSet> {
                     slots,
                     stale_nodes,
                     failback: FailbackRecord::default(),
+                    space_switchover: None,
                 }
             },
         )

@@ -186,14 +186,16 @@ fn the_next_primary_does_not_step_down_at_once() {
         world.wait(time);
         settle(&mut world);
         assert_eq!(steps_down(&mut world, outcomes), expected);
+        assert!(
+            world.state.directive(&slot("db", 0)).unwrap().has_healthy_standbys,
+            "a hung disk need not wait"
+        );
     }
 }
 
-/// Reports each member's `reserve` probe a minute later, and returns the members that are promoted.
-fn promoted_for_space(world: &mut World, outcomes: [Option<bool>; 3]) -> Vec<u64> {
-    world.wait(Duration::from_secs(60));
-    // The primary is the last to report.
-    for (member, has_passed) in [0, 1, 2].into_iter().zip(outcomes).rev() {
+/// Reports each member's `reserve` probe, and returns the members that are promoted.
+fn promoted_for_space(world: &mut World, outcomes: &[Option<bool>]) -> Vec<u64> {
+    for (member, has_passed) in (0..).zip(outcomes) {
         let outcome =
             has_passed.map(|it| if it { Outcome::Passed } else { Outcome::failed("low".to_owned()) });
         let probes =
@@ -201,17 +203,28 @@ fn promoted_for_space(world: &mut World, outcomes: [Option<bool>; 3]) -> Vec<u64
         let report = HostReport { probes, ..HostReport::default() }.into();
         world.must(Command::ReportHost { node: node(world, member), report });
     }
+    if world.state.overdue_replica_sets(world.now).count() > 0 {
+        world.must(promotion(PromotionCommand::Advance));
+    }
     settle(world).0
 }
 
 #[test]
 fn a_primary_on_a_filling_disk_moves_only_to_a_standby_with_clearly_more_room() {
-    let (ample, low) = (Some(true), Some(false));
+    let ample = Some(true);
+    let low = Some(false);
     for outcomes in [[low; 3], [low, None, None], [None, ample, ample], [ample, low, ample]] {
-        assert!(promoted_for_space(&mut running(3), outcomes).is_empty(), "{outcomes:?}");
+        assert!(promoted_for_space(&mut running(3), &outcomes).is_empty(), "{outcomes:?}");
     }
 
+    let mut pair = World::new(3, 3);
+    pair.put(database(2)).reply.unwrap();
+    settle(&mut pair);
+    assert!(promoted_for_space(&mut pair, &[low, ample]).is_empty(), "no standby would confirm commits");
+
     let mut world = running(3);
-    assert_eq!(promoted_for_space(&mut world, [low, None, ample]), [2]);
-    assert!(promoted_for_space(&mut world, [low, None, low]).is_empty());
+    assert_eq!(promoted_for_space(&mut world, &[low, None, ample]), [2]);
+    assert!(promoted_for_space(&mut world, &[ample, None, low]).is_empty(), "the fault follows the role");
+    world.wait(STEP_DOWN_PAUSE);
+    assert_eq!(promoted_for_space(&mut world, &[]), [0]);
 }

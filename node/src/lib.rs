@@ -13,6 +13,7 @@
 
 pub mod command;
 mod daemon;
+mod database_signer;
 mod guard_session;
 mod leader;
 mod local;

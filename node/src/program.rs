@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::command::{
     self, Agent, Cli, Command, CommandError, StartGuard, dev_enrollment, init, join, leave, manual, recover,
 };
+use crate::database_signer::DatabaseSigner;
 use crate::node::{self, NodeError, RunOptions};
 use crate::telemetry;
 use muster_base::notify;
@@ -125,7 +126,7 @@ fn run_own(command: Command) -> Result<(), CommandError> {
                 command::print_line,
             )?)
         }
-        Command::RunReplica => Ok(muster_runners::replica::run()?),
+        Command::RunReplica => Ok(muster_runners::replica::run(&DatabaseSigner)?),
         Command::RunBackup(arguments) => Ok(muster_runners::backup::job::run(&arguments)?),
         Command::UseStore { socket } => muster_runners::backup::store::run(&socket)
             .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),

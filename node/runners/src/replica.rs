@@ -23,6 +23,7 @@ use muster_core::spec::{PostgresSpec, RoleSpec};
 use serde::{Deserialize, Serialize};
 
 use backend::Error;
+use postgres::certificates::Signer;
 
 /// The environment variable that holds the [`Config`] as JSON.
 pub const CONFIG_VARIABLE: &str = "MUSTER_REPLICA";
@@ -79,7 +80,7 @@ pub fn log_line(line: impl std::fmt::Display) {
 ///
 /// # Errors
 /// The reason why the server cannot continue.
-pub fn run() -> Result<(), Error> {
+pub fn run(signer: &'static dyn Signer) -> Result<(), Error> {
     let text = std::env::var(CONFIG_VARIABLE)
         .map_err(|error| Error::Fatal(format!("{CONFIG_VARIABLE}: {error}")))?;
     let config: Config =
@@ -91,7 +92,8 @@ pub fn run() -> Result<(), Error> {
     let result = runtime.block_on(async {
         match &config.database {
             Database::Postgres(spec) => {
-                supervisor::run(postgres::Postgres::new(&config, spec)?, &config, spec.keep_old_data).await
+                let backend = postgres::Postgres::new(&config, spec, signer)?;
+                supervisor::run(backend, &config, spec.keep_old_data).await
             }
             Database::Role { role, command, stop_signal, secret_variables } => {
                 let secrets = secret_variables.iter().filter_map(|name| std::env::var(name).ok()).collect();

@@ -5,8 +5,8 @@
 //!                                                                   │
 //!   HOST:PORT ── connect ──▶ TLS 1.3 ── accept ──▶ Identity: node ID, or user NAME with a role
 //! ```
-//! This crate authenticates peers; it does not authorize them. **Architecture invariant:** rustls and webpki appear only
-//! in this package, and so does rcgen for the cluster's own certificates. Only TLS 1.3 is supported, without early data or plaintext connections.
+//! This crate authenticates peers; it does not authorize them. **Architecture invariant:** rustls, webpki and rcgen
+//! appear only in this package. Only TLS 1.3 is supported, without early data or plaintext connections.
 
 #![forbid(unsafe_code)]
 
@@ -17,6 +17,7 @@ mod browser;
 mod certificate;
 mod connect;
 mod credentials;
+pub mod database;
 mod error;
 mod host_name;
 mod identity;

@@ -7,7 +7,7 @@ mod adopt;
 mod archive;
 mod archiver;
 pub(crate) mod backup;
-mod certificates;
+pub mod certificates;
 mod collations;
 mod config;
 mod copy;
@@ -173,7 +173,11 @@ impl Postgres {
     ///
     /// # Errors
     /// [`Error::Fatal`] if the replication password is not one line of text, the CA has no valid key, or the user has no name.
-    pub fn new(config: &Config, spec: &PostgresSpec) -> Result<Self, Error> {
+    pub fn new(
+        config: &Config,
+        spec: &PostgresSpec,
+        signer: &'static dyn certificates::Signer,
+    ) -> Result<Self, Error> {
         let secret = |name| Password::parse(&std::env::var(name).ok()?).map(str::to_owned);
         let password = secret(PASSWORD_VARIABLE).ok_or_else(|| {
             Error::Fatal(format!(
@@ -189,7 +193,7 @@ impl Postgres {
         };
 
         let key = std::env::var(TLS_AUTHORITY_VARIABLE).unwrap_or_default();
-        let authority = certificates::Authority::new(&key, &layout.state).ok_or_else(|| {
+        let authority = certificates::Authority::new(signer, key, &layout.state).ok_or_else(|| {
             Error::Fatal(format!(
                 "the secret {name} is not a key for TLS; store the output of 'openssl genpkey -algorithm EC -pkeyopt \
                  ec_paramgen_curve:P-256' in it"

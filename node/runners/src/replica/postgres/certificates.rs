@@ -2,6 +2,7 @@
 //! renewal needs neither the agent nor a quorum.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,11 +11,6 @@ use muster_core::spec::driver::postgres::Tls;
 use muster_core::spec::shorthand::variables::CONTAINER_HOST;
 use muster_core::time::Timestamp;
 use muster_guard::atomic_file::{self, Durability, Readers};
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
-};
-use time::OffsetDateTime;
 
 use super::Postgres;
 use crate::replica::backend::Error;
@@ -29,9 +25,29 @@ const CLOCK_TOLERANCE: Duration = DAY;
 /// The names under which tasks reach a published port.
 const LOCAL_NAMES: [&str; 4] = ["localhost", "127.0.0.1", "::1", CONTAINER_HOST];
 
+/// Creates certificates from the key of a service's CA. The binary supplies it, because the crate that signs certificates
+/// depends on the gRPC stack, and this crate must not.
+pub trait Signer: Sync {
+    /// Returns the CA's certificate as PEM, or `None` if the key is not one that a CA can use.
+    fn ca_certificate(&self, ca_key: &str) -> Option<String>;
+
+    /// Returns a new key for a server, followed by its certificate, as PEM.
+    ///
+    /// # Errors
+    /// The reason why the certificate cannot be created.
+    fn issue_server(
+        &self,
+        ca_key: &str,
+        names: &BTreeSet<String>,
+        validity: Range<Timestamp>,
+    ) -> Result<String, Box<dyn std::error::Error>>;
+}
+
 /// The CA of a service, and the certificate that this run has issued.
 pub(super) struct Authority {
-    key: KeyPair,
+    signer: &'static dyn Signer,
+    key: String,
+    ca_certificate: String,
     /// Holds the server's key and certificate, so that both are replaced in one step.
     server_file: PathBuf,
     ca_file: PathBuf,
@@ -39,22 +55,13 @@ pub(super) struct Authority {
     issued: Option<(Timestamp, BTreeSet<String>)>,
 }
 
-/// All instances derive the same name and validity, so a client needs the CA certificate of only one, and never a newer one.
-fn ca_params() -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, "Muster PostgreSQL CA");
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    params.not_before = date_time_ymd(2020, 1, 1);
-    params.not_after = date_time_ymd(9999, 12, 31);
-    params
-}
-
 impl Authority {
-    /// Returns `None` unless `key` is an ECDSA P-256 key in PKCS#8 PEM. SCRAM's channel binding fails with some other kinds.
-    pub fn new(key: &str, directory: &Path) -> Option<Self> {
+    /// Returns `None` if a CA cannot use `key`.
+    pub fn new(signer: &'static dyn Signer, key: String, directory: &Path) -> Option<Self> {
         Some(Self {
-            key: KeyPair::from_pkcs8_pem_and_sign_algo(key, &PKCS_ECDSA_P256_SHA256).ok()?,
+            signer,
+            ca_certificate: signer.ca_certificate(&key)?,
+            key,
             server_file: directory.join("server.pem"),
             ca_file: directory.join("ca.crt"),
             issued: None,
@@ -77,30 +84,15 @@ impl Authority {
             }
         }
 
-        let failed =
-            |error: rcgen::Error| Error::Failed(format!("cannot issue the server's certificate: {error}"));
-        let ca = ca_params().self_signed(&self.key).map_err(failed)?;
-        let server = self.issue(&names, now).map_err(failed)?;
-        write(&self.ca_file, &ca.pem())?;
+        let validity = now.minus(CLOCK_TOLERANCE)..now.plus(LIFETIME);
+        let server = self
+            .signer
+            .issue_server(&self.key, &names, validity)
+            .map_err(|error| Error::Failed(format!("cannot issue the server's certificate: {error}")))?;
+        write(&self.ca_file, &self.ca_certificate)?;
         write(&self.server_file, &server)?;
         self.issued = Some((now, names));
         Ok(true)
-    }
-
-    /// Returns a new key and its certificate, as PEM.
-    fn issue(&self, names: &BTreeSet<String>, now: Timestamp) -> Result<String, rcgen::Error> {
-        let now = OffsetDateTime::UNIX_EPOCH + Duration::from_secs(now.0 / 1000);
-        let mut params = CertificateParams::new(Vec::from_iter(names.iter().cloned()))?;
-        params.distinguished_name.push(DnType::CommonName, "Muster PostgreSQL server");
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        params.use_authority_key_identifier_extension = true;
-        params.not_before = now - CLOCK_TOLERANCE;
-        params.not_after = now + LIFETIME;
-
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let certificate = params.signed_by(&key, &Issuer::new(ca_params(), &self.key))?;
-        Ok(key.serialize_pem() + &certificate.pem())
     }
 }
 
@@ -132,11 +124,28 @@ mod tests {
 
     use super::*;
 
+    /// Describes its arguments. The black-box tests of TLS use real certificates.
+    struct Describer;
+
+    impl Signer for Describer {
+        fn ca_certificate(&self, ca_key: &str) -> Option<String> {
+            Some(ca_key.to_owned())
+        }
+
+        fn issue_server(
+            &self,
+            _ca_key: &str,
+            names: &BTreeSet<String>,
+            validity: Range<Timestamp>,
+        ) -> Result<String, Box<dyn std::error::Error>> {
+            Ok(format!("{names:?} {validity:?}"))
+        }
+    }
+
     #[test]
     fn a_certificate_is_renewed_for_its_age_its_names_or_the_clock_and_for_nothing_else() {
         let directory = tempfile::tempdir().unwrap();
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
-        let mut authority = Authority::new(&key, directory.path()).unwrap();
+        let mut authority = Authority::new(&Describer, "key".to_owned(), directory.path()).unwrap();
         let start = Timestamp(1_800_000_000_000);
         let mut renews = |day: u32, address: &str| {
             let before = fs::read(directory.path().join("server.pem")).ok();
@@ -151,6 +160,5 @@ mod tests {
         assert!(renews(30, "db1.example.com"));
         assert!(renews(29, "db1.example.com"));
         assert!(!renews(29, "db1.example.com"));
-        assert!(Authority::new("a password", directory.path()).is_none());
     }
 }

@@ -26,15 +26,18 @@ from systemd_host import DIRECTORY, TAG, hosts, shell
 
 PAGE = (REPOSITORY / "docs/tutorials/rented-servers.md").read_text()
 BLOCKS = re.findall(r"^```(\w*)\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
-KINDS = ["", "sh", "sh", "toml", "sh", "console", "sh", "sh", "sh"]
+KINDS = ["", "sh", "sh", "toml", "sh", "sh", "sh", "sh", "sh"]
 assert [kind for kind, _ in BLOCKS] == KINDS, "a block would not be counted"
-RECORDS, FORM, SETTINGS, FILE, APPLY, CONSOLE, ENABLE, RESTORE, FINISH = (text for _, text in BLOCKS)
-SHOW, *SHOWN = CONSOLE.removeprefix("$ ").splitlines()
+RECORDS, INSTALL, FORM, FILE, APPLY, ENABLE, RELEASE, RESTORE, FINISH = (text for _, text in BLOCKS)
+SHOW, READY = re.search(r"`(musterctl service show db)`.*`(failover +ready)`", PAGE, re.DOTALL).groups()
+OLD, NEW = re.search(r"change `([\d.]+)` to `([\d.]+)`", PAGE).groups()
 IMAGE = re.search(r'image = "(.*)"', FILE)[1]
+NEW_IMAGE = IMAGE.replace(OLD, NEW)
+EDIT = f"sed -i 's/{OLD}/{NEW}/' site.toml\n"
 UFW = re.search(r"```sh\n(.*?)```", (REPOSITORY / "docs/how-to/hosts.md").read_text(), re.DOTALL)[1]
 PASSWORD = "typed-by-the-reader"
-# Only the last of these commands reads the terminal.
-TYPED_SETTINGS = f"{SETTINGS.rstrip()} <<<{PASSWORD}\n"
+# Without a terminal, `apply` does not ask. test_short_files.py tests its question.
+ACCEPT_TERMS = "musterctl cluster set acme.accept_terms=true\n"
 SERVERS = ["h1", "h2", "h3"]
 CLIENT, CLIENT_IP = "h4", "203.0.113.4"
 # Responds with the role of its connection to the database.
@@ -47,8 +50,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
-http.server.ThreadingHTTPServer(("", 8080), Handler).serve_forever()
+http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
 """
+# It fails if it runs twice for one version.
+MIGRATION = r'/usr/lib/postgresql/15/bin/psql -Xc "CREATE TABLE \"$VERSION\" AS SELECT 1" "$DATABASE_URL"'
 # It exits at the first failed request.
 REQUESTS = """while [ ! -e stop ]; do
     curl -fsS --max-time 20 --resolve www.example.com:443:203.0.113.1 https://www.example.com/healthcheck; sleep 0.05
@@ -56,11 +61,12 @@ done"""
 
 
 def save(file):
+    file = file.replace('ADMIN_PASSWORD = ""', f'ADMIN_PASSWORD = "{PASSWORD}"')
     return f"printf %s {shlex.quote(file)} > site.toml\n"
 
 
 def is_ready(shown):
-    return set(SHOWN) - {"..."} <= set(shown.splitlines())
+    return {"state      running", READY} <= set(shown.splitlines())
 
 
 def enable(store, ca_file):
@@ -75,10 +81,11 @@ def restore_to_now():
     return commands.replace("musterctl", "command musterctl --yes")
 
 
-def test_the_page_has_six_commands_and_three_for_backups_and_25_lines_of_a_valid_file():
-    commands = [*(FORM + SETTINGS + APPLY).splitlines(), SHOW, *(line for line in SHOWN if line.startswith("$"))]
+def test_the_page_has_six_commands_after_the_installation_and_25_lines_of_a_valid_file():
+    commands = (FORM + APPLY + ENABLE + RELEASE + RESTORE + FINISH).splitlines()
     assert len(commands) <= 6
-    assert len((ENABLE + RESTORE + FINISH).splitlines()) == 3
+    assert len(INSTALL.splitlines()) == 1
+    assert NEW_IMAGE != IMAGE
     assert not re.search(r";|&&|\|\|", "".join(commands))
     assert len(FILE.splitlines()) <= 25
     assert (REPOSITORY / "deploy/examples/container-site.toml").read_text().split("\n", 1)[1] == FILE
@@ -86,9 +93,11 @@ def test_the_page_has_six_commands_and_three_for_backups_and_25_lines_of_a_valid
         cluster.run("service", "validate", "-f", "-", input=FILE)
 
 
-def test_the_site_gets_a_certificate_and_reaches_its_database_also_after_a_restore():
+def test_the_site_gets_a_certificate_and_reaches_its_database_also_after_a_release_and_a_restore():
     program = f"[service.task.exec]\ncommand = {json.dumps(['/usr/bin/python3', '-c', STAND_IN])}\n"
-    file = re.sub(r"\[service.task.container]\nimage.*\nports.*\n", lambda _: program, FILE)
+    file = re.sub(r"\[service.task.container]\nimage.*\n", lambda _: f'{program}env.VERSION = "{OLD}"\n', FILE)
+    file = re.sub(r"release = .*", lambda _: f"release = {json.dumps(['/bin/sh', '-c', MIGRATION])}", file)
+    file = file.replace("container_port = 8080, ", "")
     programs = ["/usr/lib/postgresql/15/bin/postgres", "/usr/bin/python3", "pgbackrest", "restic"]
     with PackageHosts(3, programs) as cluster, Ca(cluster, cluster.nodes[0]) as ca, S3Store.of(cluster) as store:
 
@@ -96,7 +105,7 @@ def test_the_site_gets_a_certificate_and_reaches_its_database_also_after_a_resto
             return fetch(cluster, host.ip, "www.example.com", tls=ca.tls).body
 
         first = cluster.nodes[0]
-        first.shell(TYPED_SETTINGS + save(file) + APPLY)
+        first.shell(save(file) + APPLY)
         wait_for(lambda: all(role(host) == b"site\n" for host in cluster.nodes), "all servers to serve the site")
         wait_for(lambda: is_ready(first.shell(SHOW)), "the database to be ready for a failover")
 
@@ -105,7 +114,10 @@ def test_the_site_gets_a_certificate_and_reaches_its_database_also_after_a_resto
             return first.shell(f"musterctl service exec site -- sh -c {shlex.quote(psql)}")
 
         sql("CREATE TABLE categories AS SELECT 1")
+        assert sql(f'TABLE "{OLD}"') == "1\n"
         first.shell(enable(store, store.ca_file))
+        first.shell(EDIT + RELEASE)
+        assert sql(f'TABLE "{NEW}"') == "1\n"
         restore = restore_to_now()
         sql("DROP TABLE categories")
         first.shell(restore)
@@ -137,7 +149,7 @@ def import_image(image):
     for host in SERVERS:
         wait_for(lambda host=host: shell("docker version", host), "Docker", timeout=600, interval=3)
         shutil.copy(image, DIRECTORY / host / "root")
-        shell(f"docker import {settings} image.tar {IMAGE}; docker tag {IMAGE} {IMAGE}-next", host)
+        shell(f"docker import {settings} image.tar {IMAGE}; docker tag {IMAGE} {NEW_IMAGE}", host)
 
 
 def rent_servers(operator, package):
@@ -235,9 +247,9 @@ def cut_power(host):
 
 
 def maintain(package):
-    """Updates the site, and upgrades the packages on the server that the client uses."""
-    follow(f"sed -i 's|{IMAGE}|{IMAGE}-next|' site.toml; {APPLY}")
-    assert sum(f"{IMAGE.rsplit('/', 1)[1]}-next" in shell("docker ps", host) for host in SERVERS) == 2
+    """Releases the new version, and upgrades the packages on the server that the client uses."""
+    follow(EDIT + RELEASE)
+    assert sum(NEW_IMAGE.rsplit("/", 1)[1] in shell("docker ps", host) for host in SERVERS) == 2
     shutil.copy(package, DIRECTORY / "h1/root")
     shell("dpkg -i muster_*.deb /srv/mirror/haproxy_*.deb")
     wait_until_whole()
@@ -266,7 +278,7 @@ def rebuild(store, kit, image):
     (DIRECTORY / CLIENT / "home/admin/site.kit").write_text(kit)
     with ThreadPoolExecutor() as pool:
         pool.submit(import_image, image)
-        follow(re.sub(r"--with \S+", "--restore site.kit --yes", FORM))
+        follow(re.sub(r"--with \S+", "--restore site.kit --yes", INSTALL + FORM))
     for server in SERVERS:
         listed = wait_for(lambda server=server: categories(server, "-k -w '%{certs}'"), f"{server} to serve the site")
         assert ['"before"' in listed, "mistake" in listed, "Pebble" in listed] == [True, False, True]
@@ -289,10 +301,10 @@ def test_the_page_leads_to_a_site_that_survives_a_power_cut_a_reboot_and_its_los
     docker = "docker.io" if suite == "bookworm" else "docker.io docker-cli"
     with debian_hosts([*SERVERS, CLIENT], f"{MIRRORED} {docker} ufw") as operator, contextlib.ExitStack() as stack:
         rent_servers(operator, package)
-        follow(FORM)
+        follow(INSTALL + FORM)
         stack.enter_context(certificate_authority(tmp_path))
         import_image(image)
-        follow(TYPED_SETTINGS + save(FILE) + APPLY)
+        follow(ACCEPT_TERMS + save(FILE) + APPLY)
         wait_until_whole()
         categories(options="""-d '{"title": "before"}'""")
         assert_only_the_site_is_public()

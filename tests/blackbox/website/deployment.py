@@ -47,7 +47,9 @@ def _by_name(*files: str) -> dict[str, Any]:
 
 def _short_services() -> dict[str, Any]:
     """Returns the databases of the guide's file, and the services of its section for processes."""
-    services = _by_name(*_files((REPOSITORY / _GUIDE).read_text()))
+    # No release of this site changes a package, so one virtual environment suffices.
+    page = (REPOSITORY / _GUIDE).read_text().replace("/srv/releases/1/venv/", "/srv/venv/")
+    services = _by_name(*_files(page))
     services["db"]["task"][0]["name"] = "server"
     for name in APPLICATION:
         services[name]["task"][0]["exec"]["env_file"] = "/srv/site.env"

@@ -10,12 +10,12 @@ use crate::time_format::parse_duration;
 /// Subcommands.
 #[derive(Debug, Subcommand)]
 pub enum SnapshotVerb {
-    /// Show the times to which each service can be restored, and the backups of the cluster state
+    /// Show the times to which each service can be restored, and the snapshots of the cluster state
     Status,
-    /// Generate a key pair for backups and print its public key; needs no cluster
+    /// Generate a key pair for snapshots and print its public key; needs no cluster
     #[command(
         after_help = "The file holds the private key, in the format of age-keygen. Keep it outside the cluster: without it no
-backup can be restored. An existing file is never replaced.
+snapshot can be restored. An existing file is never replaced.
 
 Example:
   musterctl snapshot keygen backup.key > backup.pub"
@@ -24,7 +24,7 @@ Example:
         /// File to create, or - for stdout
         file: PathBuf,
     },
-    /// Save an encrypted backup of the cluster state, including its secrets and its CA
+    /// Save an encrypted snapshot of the cluster state, including its secrets and its CA
     #[command(
         after_help = "The file appears only when it is complete, with mode 0600. Replacing a file needs confirmation.
 
@@ -40,7 +40,7 @@ Examples:
         #[command(flatten)]
         recipients: RecipientArgs,
     },
-    /// Verify a backup and summarize its content; needs no cluster
+    /// Verify a snapshot and summarize its content; needs no cluster
     #[command(
         after_help = "The exit status is 78 if the file is truncated, corrupt or encrypted to another key.
 
@@ -49,19 +49,19 @@ Examples:
   musterctl snapshot inspect prod.age           check only the header and the length"
     )]
     Inspect {
-        /// The backup, or - for stdin
+        /// The snapshot, or - for stdin
         file: PathBuf,
         /// File with the private key; without it the content cannot be verified
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
     },
-    /// Set or remove the schedule on which the leader writes backups
+    /// Set or remove the schedule on which the leader writes snapshots
     #[command(
-        after_help = "The leader writes the first backup at once, and this command waits for the result. Any voter can be the leader,
-so the directory or the program must exist on all of them.
+        after_help = "The leader writes the first snapshot at once, and this command waits for the result. Any voter can be the
+leader, so the directory or the program must exist on all of them.
 
-A command receives the backup on stdin, its file name in MUSTER_BACKUP_NAME and the number to keep in
-MUSTER_BACKUP_KEEP. It must finish within 10 minutes, and it removes old backups itself.
+A command receives the snapshot on stdin, its file name in MUSTER_BACKUP_NAME and the number to keep in
+MUSTER_BACKUP_KEEP. It must finish within 10 minutes, and it removes old snapshots itself.
 
 Examples:
   musterctl snapshot schedule --every 1h --keep 48 --recipients-file backup.pub --directory /mnt/backups/muster
@@ -71,7 +71,7 @@ Examples:
     Schedule(ScheduleArgs),
 }
 
-/// The public keys to which backups are encrypted.
+/// The public keys to which snapshots are encrypted.
 #[derive(Debug, Args)]
 pub struct RecipientArgs {
     /// Public key to encrypt to (age1...); may be repeated [default: the recipients of the schedule]
@@ -86,10 +86,10 @@ pub struct RecipientArgs {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("destination").required(true).args(["directory", "command", "off"])))]
 pub struct ScheduleArgs {
-    /// Interval between backups, from 1s to 366d
+    /// Interval between snapshots, from 1s to 366d
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, required_unless_present = "off")]
     pub every: Option<Duration>,
-    /// Number of backups to keep, from 1 to 10000
+    /// Number of snapshots to keep, from 1 to 10000
     #[arg(long, value_name = "COUNT", required_unless_present = "off")]
     pub keep: Option<u32>,
     /// The public keys.
@@ -101,10 +101,10 @@ pub struct ScheduleArgs {
     /// Program and arguments to run on the leader's host, without a shell; takes the rest of the command line
     #[arg(long, value_name = "PROGRAM", num_args = 1.., allow_hyphen_values = true)]
     pub command: Vec<String>,
-    /// Remove the schedule; existing backups are kept
+    /// Remove the schedule; existing snapshots are kept
     #[arg(long, conflicts_with_all = ["every", "keep", "recipient", "recipients_file", "detach"])]
     pub off: bool,
-    /// Do not wait for the first backup
+    /// Do not wait for the first snapshot
     #[arg(long)]
     pub detach: bool,
 }

@@ -117,11 +117,11 @@ fn snapshots(status: &BackupStatus) -> String {
 
 fn explained(state: &BackupState) -> String {
     let meaning = match state {
-        BackupState::None => "no backup of this cluster has been recorded",
-        BackupState::Manual => "backups are not scheduled",
+        BackupState::None => "no snapshot of this cluster has been recorded",
+        BackupState::Manual => "snapshots are not scheduled",
         BackupState::Pending => "the schedule has no result yet",
-        BackupState::Failing => "the latest scheduled backup failed and is retried",
-        BackupState::Stale => "there has been no backup for more than two intervals",
+        BackupState::Failing => "the latest scheduled snapshot failed and is retried",
+        BackupState::Stale => "there has been no snapshot for more than two intervals",
         BackupState::Held => "the schedule waits for 'musterctl recover finish'",
         BackupState::Ok | BackupState::Unknown(_) => return state.to_string(),
     };

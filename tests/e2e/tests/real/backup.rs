@@ -52,7 +52,7 @@ fn backups(cluster: &mut Cluster) -> TestResult {
     cluster.ctl(&["snapshot", "keygen", &key, "--yes"]).exits(108, &["was not replaced"])?;
     let files = Files { root, key, recipient: generated.stdout.trim().to_owned() };
 
-    cluster.ctl(&["snapshot", "status"]).prints(&["no backup of this cluster", "never"])?;
+    cluster.ctl(&["snapshot", "status"]).prints(&["no snapshot of this cluster", "never"])?;
     ensure(metric(cluster, LAST_SUCCESS)? == 0.0, "the metric shows a backup before the first one")?;
     ensure(!has_problem(cluster)?, "a cluster without backups has a problem")?;
     workers_get_no_backup(cluster, &files)?;
@@ -196,7 +196,7 @@ fn schedule_to_a_command(cluster: &Cluster, files: &Files) -> TestResult {
     })?;
     let root = files.root.display();
     let working = format!("flock {lock} cat > {root}/keep-$MUSTER_BACKUP_KEEP-$MUSTER_BACKUP_NAME");
-    schedule(&working).prints(&["scheduled every", "the latest backup is muster-"])?;
+    schedule(&working).prints(&["scheduled every", "the latest snapshot is muster-"])?;
     schedule(&working).prints(&["unchanged"])?;
     ensure(!has_problem(cluster)?, "the problem outlasts a good backup")?;
     let written = names_in(&files.root, "keep-7-muster-")?;

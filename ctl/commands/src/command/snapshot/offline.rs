@@ -15,7 +15,7 @@ use crate::time_format;
 pub(super) fn keygen(out: Printer, file: &Path) -> Result<(), Failure> {
     let (pair, destination) = (KeyPair::generate(), OutputPath::of(file));
     let written = match &destination {
-        // Replacing a key would make all backups to it unreadable.
+        // Replacing a key would make all snapshots to it unreadable.
         OutputPath::File { path, .. } => local::store(path, pair.file.as_bytes(), IfExists::Fail),
         OutputPath::Stdout | OutputPath::Stream(_) => destination.write_secret(&pair.file, false),
     };
@@ -34,7 +34,7 @@ pub(super) fn keygen(out: Printer, file: &Path) -> Result<(), Failure> {
 pub(super) fn inspect(out: Printer, file: &Path, key: Option<&Path>) -> Result<(), Failure> {
     let file = if file == Path::new("-") { Path::new("/dev/stdin") } else { file };
     let (envelope, backup) = local::inspect_backup(file, key)
-        .map_err(|source| Failure::Io { doing: "reading the backup", source })?
+        .map_err(|source| Failure::Io { doing: "reading the snapshot", source })?
         .map_err(unusable)?;
     out.show(&SnapshotInspected {
         file: file.display().to_string(),

@@ -21,20 +21,20 @@ pub(super) async fn save(run: &mut Run, file: &Path, recipients: Vec<String>) ->
     let destination = OutputPath::of(file);
     check_destination(run, file, &destination)?;
     let progress = Progress::new(run.out.draws_progress());
-    progress.show(&["the leader to encrypt and send the backup".to_owned()]);
+    progress.show(&["the leader to encrypt and send the snapshot".to_owned()]);
     let download = run.client.download_snapshot(pb::SaveSnapshotRequest { recipients }).await?;
     drop(progress);
     if console::is_captured() {
-        // It is not recorded as a good backup, because the server cannot know whether the download is stored.
+        // It is not recorded as good, because the server cannot know whether the download is stored.
         return console::write(&download.file)
-            .map_err(|source| Failure::Io { doing: "sending the backup", source });
+            .map_err(|source| Failure::Io { doing: "sending the snapshot", source });
     }
     let location = write(&destination, &download.file).map_err(|error| cannot_write(file, &error))?;
     let backup = pb::SavedBackup { location, ..download.backup };
     let recorded = if download.recordable {
         record(run, backup.clone()).await
     } else {
-        run.out.note("the cluster records backups only once all of its agents are upgraded");
+        run.out.note("the cluster records snapshots only once all of its agents are upgraded");
         false
     };
     let saved = SnapshotSaved { backup: backup.into(), recorded };
@@ -48,12 +48,12 @@ pub(super) async fn save(run: &mut Run, file: &Path, recipients: Vec<String>) ->
 fn check_destination(run: &mut Run, file: &Path, destination: &OutputPath) -> Result<(), Failure> {
     match destination {
         _ if run.stale => Err(Failure::Usage(
-            "a backup needs a quorum, so --stale cannot be used; without a quorum, run 'muster recover' on a \
-             surviving voter"
+            "a snapshot needs a quorum, so --stale cannot be used; without a quorum, run 'muster recover' on \
+             a surviving voter"
                 .to_owned(),
         )),
         OutputPath::Stdout if !console::is_captured() && io::stdout().is_terminal() => {
-            Err(Failure::Usage("a backup is binary; redirect stdout or name a file".to_owned()))
+            Err(Failure::Usage("a snapshot is binary; redirect stdout or name a file".to_owned()))
         }
         OutputPath::File { path, .. } if local::is_dir(path) => {
             Err(Failure::Usage(format!("{} is a directory; name a file in it", file.display())))
@@ -87,7 +87,7 @@ fn write(destination: &OutputPath, file: &[u8]) -> io::Result<String> {
     }
 }
 
-/// The backup is good even if this fails.
+/// The snapshot is good even if this fails.
 async fn record(run: &mut Run, backup: pb::SavedBackup) -> bool {
     // A slow reader of stdout may have used up the time limit.
     run.client.set_limit(run.client.limit());
@@ -95,7 +95,7 @@ async fn record(run: &mut Run, backup: pb::SavedBackup) -> bool {
         run.client.record_backup(pb::RecordBackupRequest { request: None, backup: Some(backup) }).await;
     recorded
         .inspect_err(|error| {
-            run.out.warn(&format!("the backup was saved, but the cluster has not recorded it: {error}"))
+            run.out.warn(&format!("the snapshot was saved, but the cluster has not recorded it: {error}"))
         })
         .is_ok()
 }

@@ -14,7 +14,7 @@ use crate::progress::Progress;
 use crate::run::Run;
 use crate::time_format::as_ms;
 
-/// How often the result of the first backup is requested.
+/// How often the result of the first snapshot is requested.
 const POLL: Duration = Duration::from_millis(200);
 
 pub(super) async fn schedule(run: &mut Run, args: ScheduleArgs) -> Result<(), Failure> {
@@ -33,7 +33,7 @@ pub(super) async fn schedule(run: &mut Run, args: ScheduleArgs) -> Result<(), Fa
         let view = first_result(run).await?;
         if let Some(failure) = view.last_failure {
             let message = format!(
-                "the schedule is set, but its latest backup failed on {} and will be retried: {}",
+                "the schedule is set, but its latest snapshot failed on {} and will be retried: {}",
                 failure.node, failure.message
             );
             return Err(Failure::Backup { message, exit: Exit::Failed });
@@ -43,10 +43,10 @@ pub(super) async fn schedule(run: &mut Run, args: ScheduleArgs) -> Result<(), Fa
                 reply.warnings.push("the schedule has been removed again".to_owned())
             }
             _ if view.state() == BackupState::Held => {
-                reply.warnings.push("no backup is written before 'musterctl recover finish'".to_owned());
+                reply.warnings.push("no snapshot is written before 'musterctl recover finish'".to_owned());
             }
             Some(last) => {
-                reply.message += &format!("; the latest backup is {}, made by {}", last.location, last.node)
+                reply.message += &format!("; the latest snapshot is {}, made by {}", last.location, last.node)
             }
             None => {}
         }
@@ -56,7 +56,7 @@ pub(super) async fn schedule(run: &mut Run, args: ScheduleArgs) -> Result<(), Fa
 
 /// Waits until the schedule has succeeded or failed once, or cannot run.
 async fn first_result(run: &mut Run) -> Result<pb::BackupsView, Failure> {
-    let waiting_for = vec!["the first backup (see 'musterctl snapshot status')".to_owned()];
+    let waiting_for = vec!["the first snapshot (see 'musterctl snapshot status')".to_owned()];
     let progress = Progress::new(run.out.draws_progress());
     progress.show(&waiting_for);
     loop {

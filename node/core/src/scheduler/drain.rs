@@ -105,9 +105,11 @@ fn awaited(context: &PlanContext<'_>, service: &ServiceName) -> usize {
 
 fn empty(context: &mut PlanContext<'_>, node: NodeId, slot: &SlotId, generation: Generation, overdue: bool) {
     let why = format!("{} is being drained", context.name(node));
+    // The instance on the target keeps its reason after the drain has ended.
+    let lasting_reason = format!("drain of {}", context.name(node));
     let from = settled(context, slot).filter(|p| p.generation == generation);
     if let Some((from, choice)) = from.zip(ask(context, slot, Purpose::Leave(node))) {
-        relocate(context, slot, &from, &choice, &why);
+        relocate(context, slot, &from, &choice, &lasting_reason);
     }
     let last_standby =
         context.state.describe_need(slot).filter(|_| overdue && is_active(context, slot, generation));

@@ -90,7 +90,7 @@ pub(super) fn retarget(context: &mut PlanContext<'_>) {
         match choice {
             Some(choice) => {
                 let kind = ActionKind::Revoke { generation, target: Some(choice.target) };
-                let why = if target.is_some() { "its target node is no longer eligible; " } else { "" };
+                let why = if target.is_some() { "its first target node was not eligible; " } else { "" };
                 context.step(id, kind, format!("{why}{}", choice.why));
             }
             // A target whose agent is currently down is better than none.
@@ -244,7 +244,7 @@ pub(super) fn fail_back(context: &mut PlanContext<'_>) {
         for slot in &slots {
             let Some(from) = settled(context, slot).filter(Placement::is_running) else { continue };
             if let Some(choice) = preferred(context, slot, from.node)
-                && relocate(context, slot, &from, &choice, "a preferred node is available again")
+                && relocate(context, slot, &from, &choice, "return to a preferred node")
             {
                 break;
             }

@@ -101,7 +101,7 @@ pub(super) fn follow_ingress(context: &mut PlanContext<'_>) {
         if let Some(choice) = working_ingress(context, &slot, &from) {
             let name = context.name(from.node);
             let why = match context.state.ingress_failure(from.node) {
-                Some(_) => format!("the ingress on {name} has failed"),
+                Some(_) => format!("the ingress on {name} failed"),
                 None => format!("{name} is not an ingress node"),
             };
             relocate(context, &slot, &from, &choice, &why);

@@ -14,7 +14,8 @@ use crate::state::service::Service;
 use crate::state::slot::{InstanceState, Phase, Placement};
 use crate::time::Timestamp;
 
-const RESTART_REASON: &str = "the service is being restarted";
+/// An instance keeps the reason for its placement all its life, so no reason may describe an operation as current.
+const RESTART_REASON: &str = "rolling update";
 
 pub(super) fn roll_out(context: &mut PlanContext<'_>) {
     let work_queue = context.work_queue.by_importance(context, false);
@@ -80,7 +81,7 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
 fn update_tasks(context: &mut PlanContext<'_>, slot: &SlotId, placement: &Placement) -> bool {
     let Some(tasks) = context.state.tasks_to_update(slot, placement) else { return false };
     let names: Vec<&str> = tasks.iter().map(TaskName::as_str).collect();
-    let reason = format!("only these tasks restart: {}", names.join(", "));
+    let reason = format!("update of only these tasks: {}", names.join(", "));
     context.step(slot, ActionKind::Update { generation: placement.generation }, reason)
 }
 

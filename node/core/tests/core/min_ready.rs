@@ -219,7 +219,7 @@ fn an_update_waits_for_a_host_without_an_agent_and_reports_it() {
     world.come_to_rest();
     let stops = scheduler::blocked_stops(&world.state, world.now);
     let [stop] = stops.as_slice() else { panic!("{stops:?}") };
-    assert_eq!((&stop.slot, stop.purpose.as_str()), (&slot("db", 0), "the service is being restarted"));
+    assert_eq!((&stop.slot, stop.purpose.as_str()), (&slot("db", 0), "rolling update"));
     assert!(stop.reason.ends_with("db/2 is not ready"), "{stop:?}");
 
     world.put(ServiceSpec { min_ready: Some(1), ..pinned() }).reply.unwrap();

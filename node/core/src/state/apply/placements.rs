@@ -299,6 +299,9 @@ impl State {
             reason.clone_into(&mut p.reason);
         });
         let message = match target {
+            Some(t) if t.node == node => {
+                format!("instance {slot} is restarting on {}: {reason}", self.name_of(node))
+            }
             Some(t) => format!(
                 "instance {slot} is moving from {} to {}: {reason}",
                 self.name_of(node),

@@ -224,7 +224,12 @@ impl Reader {
     async fn read(self, state: &State) {
         let mut sources = JoinSet::new();
         for node in self.wanted(state) {
-            self.begin(&mut sources, node, state);
+            if self.is_lost(state, node) {
+                let name = state.name_of(node);
+                self.send_notice(&name, &format!("{name} is lost, so its output is not shown")).await;
+            } else {
+                self.begin(&mut sources, node, state);
+            }
         }
         let mut failed = None;
         while let Some(ended) = sources.join_next().await {
@@ -235,6 +240,11 @@ impl Reader {
         if let Some(error) = failed {
             let _gone = self.out.send(Err(error.into())).await;
         }
+    }
+
+    /// Whether the cluster has declared another host lost. Asking it would only delay the output, and end with an error.
+    fn is_lost(&self, state: &State, node: NodeId) -> bool {
+        node != self.handles.me && state.session_of(node).is_none()
     }
 
     /// Follows the output until the service is removed.

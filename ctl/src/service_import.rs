@@ -45,6 +45,9 @@ fn failure(error: &ImportError) -> Failure {
             "copy the commented-out services to a file, and resolve the listed problems"
         }
         ImportError::Options { .. } => "see 'musterctl service import --help'",
+        ImportError::Invalid { source_name, .. } if muster_import::is_compose_file(source_name) => {
+            "correct the file; 'docker compose config' checks it too"
+        }
         ImportError::Read { .. } | ImportError::Invalid { .. } => {
             "specify a systemd service (nginx.service), a Compose file (*.yaml), a Procfile, a keepalived file \
              (*.conf), a Pacemaker CIB (*.xml), or a crontab (with --crontab user or --crontab system)"

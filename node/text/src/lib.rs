@@ -21,6 +21,7 @@ use std::fmt;
 use serde::de::DeserializeOwned;
 
 pub use decode::{decode, without_mark};
+pub use look_alike::found_space;
 pub use tree::{Node, Value};
 
 /// An error in a file, with its line and key path.

@@ -11,8 +11,9 @@ pub(crate) fn found(line: &str) -> Option<String> {
     outside_quotes(line).chars().find_map(|letter| quote(letter).or_else(|| space(letter)))
 }
 
-/// The same for spaces alone.
-pub(crate) fn found_space(line: &str) -> Option<String> {
+/// Describes the first character outside quotes in a line that resembles a space.
+#[must_use]
+pub fn found_space(line: &str) -> Option<String> {
     outside_quotes(line).chars().find_map(space)
 }
 

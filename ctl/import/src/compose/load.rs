@@ -141,9 +141,20 @@ fn files_of(path: &Path, directory: &Path, variables: &mut Variables) -> Result<
     Ok(std::iter::once(path.to_owned()).chain(found).collect())
 }
 
+/// The parser often notices a wrong kind of space only in a later line, and does not name it.
+fn describe_syntax_error(content: &str, error: &serde_yaml_ng::Error) -> String {
+    let last_line = error.location().map_or(usize::MAX, |location| location.line());
+    let mut lines = (1..=last_line).zip(content.lines());
+    match lines.find_map(|(number, line)| Some((number, muster_text::found_space(line)?))) {
+        Some((number, problem)) => format!("{error}; line {number}: {problem}"),
+        None => error.to_string(),
+    }
+}
+
 fn parse(content: &str) -> Result<Value, String> {
+    let content = content.trim_start_matches('\u{feff}');
     let mut document: Value =
-        serde_yaml_ng::from_str(content.trim_start_matches('\u{feff}')).map_err(|error| error.to_string())?;
+        serde_yaml_ng::from_str(content).map_err(|error| describe_syntax_error(content, &error))?;
     if document.is_null() {
         return Ok(Mapping::new().into());
     }

@@ -87,8 +87,8 @@ groups:
         for: 10m
         labels: { severity: critical }
         annotations:
-          summary: There has been no good backup for two intervals
-          description: "'musterctl snapshot status' shows the last good backup and the last failure."
+          summary: There has been no good snapshot for two intervals
+          description: "'musterctl snapshot status' shows the last good snapshot and the last failure."
       - alert: MusterNoBackup
         expr: >-
           max by (cluster) (muster_backup_interval_seconds) == 0

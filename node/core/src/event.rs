@@ -159,11 +159,11 @@ event_kinds! {
     ClusterPaused,
     /// A pause was ended by an operator or expired.
     ClusterResumed,
-    /// The backup schedule was set or removed.
+    /// The snapshot schedule was set or removed.
     BackupScheduleChanged,
     /// A backup was written.
     BackupSaved,
-    /// A scheduled backup failed.
+    /// A scheduled snapshot failed.
     BackupFailed,
     /// Backups to a repository were enabled or disabled.
     BackupRepositoryChanged,

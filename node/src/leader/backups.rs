@@ -122,7 +122,7 @@ impl BackupTask {
                 tracing::info!(
                     location = saved.location,
                     bytes = saved.bytes,
-                    "a scheduled backup was saved"
+                    "a scheduled snapshot was saved"
                 );
                 self.record(BackupCommand::Saved(Arc::new(saved))).await;
                 if let Some(message) = retention_failure {
@@ -186,7 +186,7 @@ impl BackupTask {
     }
 
     async fn record_failure(&self, message: String) {
-        tracing::warn!(error = message, "a scheduled backup failed");
+        tracing::warn!(error = message, "a scheduled snapshot failed");
         let Ok(node) = NodeName::new(&self.handles.name) else { return };
         let time = self.handles.proposer.now(&self.handles.published.state.borrow());
         self.record(BackupCommand::Failed(Arc::new(FailedBackup {
@@ -199,7 +199,7 @@ impl BackupTask {
 
     async fn record(&self, result: BackupCommand) {
         if let Err(error) = self.handles.proposer.submit(Command::Backup(result)).await {
-            tracing::warn!(%error, "cannot record the result of a scheduled backup");
+            tracing::warn!(%error, "cannot record the result of a scheduled snapshot");
         }
     }
 }

@@ -69,10 +69,10 @@ impl Operations {
             }
             let (done, unchanged) = match &schedule {
                 Some(schedule) => (
-                    format!("backups are scheduled every {}", span(schedule.every)),
-                    "the backup schedule is unchanged",
+                    format!("snapshots are scheduled every {}", span(schedule.every)),
+                    "the snapshot schedule is unchanged",
                 ),
-                None => ("the backup schedule was removed".to_owned(), "there is no backup schedule"),
+                None => ("the snapshot schedule was removed".to_owned(), "there is no snapshot schedule"),
             };
             let command = Command::Backup(BackupCommand::SetSchedule(schedule));
             self.act(context, request.request, command, done, unchanged).await
@@ -98,8 +98,14 @@ impl Operations {
                 ..SavedBackup::clone(&saved)
             };
             let command = Command::Backup(BackupCommand::Saved(Arc::new(saved)));
-            self.act(context, request.request, command, "the backup is recorded", "the backup is recorded")
-                .await
+            self.act(
+                context,
+                request.request,
+                command,
+                "the snapshot is recorded",
+                "the snapshot is recorded",
+            )
+            .await
         })
         .await
     }
@@ -118,7 +124,7 @@ impl Operations {
         let mut threads = self.backup_threads.lock().await;
         match threads.run(path, DIRECTORY_CHECK_LIMIT, move || volatility(&directory)).await {
             Ok(Some(why)) if path.starts_with('/') => {
-                Err(Refusal::InvalidSetting { object: "backup schedule", why })
+                Err(Refusal::InvalidSetting { object: "snapshot schedule", why })
             }
             Ok(_) | Err(_) => Ok(()),
         }
@@ -145,7 +151,7 @@ impl Operations {
             }
             BackupDestination::Directory(_) | BackupDestination::Command(_) => return Ok(Arc::new(schedule)),
         };
-        Err(Refusal::InvalidSetting { object: "backup schedule", why }.into())
+        Err(Refusal::InvalidSetting { object: "snapshot schedule", why }.into())
     }
 }
 
@@ -156,7 +162,7 @@ fn recipients_or_scheduled(state: &State, given: &[String]) -> Result<Recipients
         Some((schedule, _)) => schedule.recipients.as_slice(),
         None => {
             return Err(ApiError::Invalid(
-                "no recipient was given, and there is no backup schedule that names one; add --recipient with a \
+                "no recipient was given, and there is no snapshot schedule that names one; add --recipient with a \
                  public key from 'musterctl snapshot keygen'"
                     .to_owned(),
             ));
@@ -175,7 +181,7 @@ fn check_saved(state: &State, saved: &SavedBackup) -> Result<(), ApiError> {
     } else {
         return Ok(());
     };
-    Err(ApiError::Invalid(format!("cannot record the backup: {why}")))
+    Err(ApiError::Invalid(format!("cannot record the snapshot: {why}")))
 }
 
 /// Shortens a location or an error message to the length that the state accepts.

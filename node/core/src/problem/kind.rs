@@ -228,7 +228,7 @@ problem_kinds! {
     VOTER_SLOW = "voter_slow": Host, Warning, None, InMessage;
     /// The same as `voter_slow`, where one of the two voters is a witness.
     WITNESS_SLOW = "witness_slow": Host, Warning, None, InMessage;
-    /// The latest scheduled [backup](../how-to/backup.md) failed, or there has been no good one for two intervals plus a
+    /// The latest scheduled [snapshot](../how-to/backup.md) failed, or there has been no good one for two intervals plus a
     /// minute. With a repository: the recovery point of the cluster's state or of a service is too old.
     BACKUP_STALE = "backup_stale": Host, Warning, None, Step("see 'musterctl snapshot status'");
     /// The store, a WAL archive, the latest backup of a service or its latest restore test fails. That includes an archive

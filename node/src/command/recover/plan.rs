@@ -140,7 +140,7 @@ impl Plan {
             ),
         ];
         if self.is_copy {
-            lines.push("\nThe copy gets a new cluster ID. It has no other hosts, fence devices or backup schedule, and its".into());
+            lines.push("\nThe copy gets a new cluster ID. It has no other hosts, fence devices or snapshot schedule, and its".into());
             lines.push("services are stopped. The original cluster is not contacted.".into());
         } else {
             lines.extend(self.describe_hosts());

@@ -171,7 +171,7 @@ fn schedule_to_a_command(cluster: &Cluster, files: &Files) -> TestResult {
     };
     schedule("true").exits(1, &["without reading the whole backup"])?;
     schedule("echo bucket is full >&2; exit 3").exits(1, &["exit status: 3", "bucket is full"])?;
-    cluster.ctl(&["check"]).exits(2, &["scheduled backup failed", "bucket is full"])?;
+    cluster.ctl(&["check"]).exits(2, &["scheduled snapshot failed", "bucket is full"])?;
     wait_for_metric(cluster, LAST_FAILURE)?;
 
     // A new schedule kills a hanging command, including its children.
@@ -198,7 +198,7 @@ fn schedule_to_a_command(cluster: &Cluster, files: &Files) -> TestResult {
     let working = format!("flock {lock} cat > {root}/keep-$MUSTER_BACKUP_KEEP-$MUSTER_BACKUP_NAME");
     schedule(&working).prints(&["scheduled every", "the latest snapshot is muster-"])?;
     schedule(&working).prints(&["unchanged"])?;
-    ensure(!has_problem(cluster)?, "the problem outlasts a good backup")?;
+    ensure(!has_problem(cluster)?, "the problem outlasts a good snapshot")?;
     let written = names_in(&files.root, "keep-7-muster-")?;
     ensure(written.len() == 1, &format!("the command wrote {written:?}"))?;
     written.iter().try_for_each(|name| verify(cluster, files, &files.path(name)))
@@ -217,7 +217,7 @@ fn schedule_to_a_directory(cluster: &mut Cluster, files: &Files) -> TestResult {
     let mut seen = BTreeSet::new();
     let rounds = usize::try_from(length::number("MUSTER_BACKUP_ROUNDS", 4, 30)).unwrap_or(usize::MAX);
     for count in 1..=rounds {
-        wait::until(PATIENCE, "another scheduled backup", || {
+        wait::until(PATIENCE, "another scheduled snapshot", || {
             seen.extend(names_in(&directory, "muster-").map_err(|error| error.to_string())?);
             if seen.len() > count { Ok(()) } else { Err(format!("{seen:?}")) }
         })?;
@@ -234,7 +234,7 @@ fn schedule_to_a_directory(cluster: &mut Cluster, files: &Files) -> TestResult {
     cluster.ctl(&["snapshot", "schedule", "--off"]).prints(&["removed"])?;
     ensure(status(cluster)?["state"] == "manual", "the schedule remains")?;
     // A backup that was in progress may still finish.
-    wait::until_with_backoff(PATIENCE, "two good backups to remain", || {
+    wait::until_with_backoff(PATIENCE, "two good snapshots to remain", || {
         let all = names_in(&directory, "").map_err(|error| error.to_string())?;
         let own: Vec<&String> = all.iter().filter(|name| !name.starts_with("muster-other-")).collect();
         let is_good = |name: &&String| verify(cluster, files, &format!("{path}/{name}")).is_ok();

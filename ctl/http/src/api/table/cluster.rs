@@ -122,19 +122,19 @@ pub(super) const BACKUPS: &[Route] = &[
         .flags(&["stale"])
         .returns::<BackupStatus>(),
     Route::new("downloadBackup", "POST /v1/snapshots", "snapshot save")
-        .summary("Download an encrypted backup of the cluster state, including its secrets and its CA")
+        .summary("Download an encrypted snapshot of the cluster state, including its secrets and its CA")
         .admin(&["SaveSnapshot"])
         .operands(&[Word("-")])
         .flags(&["recipient"])
         .not_deduplicated()
         .output(Output::File("application/octet-stream")),
     Route::new("setBackupSchedule", "PUT /v1/snapshots/schedule", "snapshot schedule")
-        .summary("Set the schedule on which the leader writes backups")
+        .summary("Set the schedule on which the leader writes snapshots")
         .admin(&["SetBackupSchedule"])
         .flags(&["every", "keep", "recipient", "directory", "command"])
         .detaches(),
     Route::new("removeBackupSchedule", "DELETE /v1/snapshots/schedule", "snapshot schedule")
-        .summary("Remove the backup schedule; existing backups are kept")
+        .summary("Remove the snapshot schedule; existing snapshots are kept")
         .admin(&["SetBackupSchedule"])
         .fixed(&["--off"]),
     Route::new("getDisasterRecovery", "GET /v1/recover", "recover status")

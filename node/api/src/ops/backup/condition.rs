@@ -57,15 +57,20 @@ pub fn next_due(state: &State, now: Timestamp) -> Option<Timestamp> {
 pub(in crate::ops) fn problems(state: &State, now: Timestamp) -> Vec<v1::Problem> {
     let backups = &state.backups;
     let last_good = || match &backups.last_good {
-        Some(last) => format!("the last good backup is {} old", span(age(last.time, now))),
-        None => "there is no good backup".to_owned(),
+        Some(last) => format!("the last good snapshot is {} old", span(age(last.time, now))),
+        None => "there is no good snapshot".to_owned(),
     };
     let message = match (of(state, now), &backups.last_failure, &backups.schedule) {
         (BackupState::Failing, Some(failure), _) => {
-            format!("the scheduled backup failed on {} ({}): {}", failure.node, last_good(), failure.message)
+            format!(
+                "the scheduled snapshot failed on {} ({}): {}",
+                failure.node,
+                last_good(),
+                failure.message
+            )
         }
         (BackupState::Stale, _, Some((schedule, _))) => format!(
-            "backups are scheduled every {}, but {}; see 'musterctl snapshot status' and the leader's log",
+            "snapshots are scheduled every {}, but {}; see 'musterctl snapshot status' and the leader's log",
             span(schedule.every),
             last_good()
         ),

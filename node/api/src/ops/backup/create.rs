@@ -60,7 +60,7 @@ pub async fn create(handles: &Handles, state: &State, recipients: Recipients) ->
         match error {
             // A retry helps if a new leader is still fetching the key, or a rotation has just removed it.
             WriteError::Secret { .. } => ApiError::NoSecretKey(error.to_string()),
-            _ => ApiError::Internal(format!("cannot make a backup: {error}")),
+            _ => ApiError::Internal(format!("cannot make a snapshot: {error}")),
         }
     })
 }

@@ -33,10 +33,10 @@ impl State {
             Some(schedule) => {
                 schedule
                     .validate()
-                    .map_err(|why| Refusal::InvalidSetting { object: "backup schedule", why })?;
-                format!("backups are scheduled every {}", span(schedule.every))
+                    .map_err(|why| Refusal::InvalidSetting { object: "snapshot schedule", why })?;
+                format!("snapshots are scheduled every {}", span(schedule.every))
             }
-            None => "the backup schedule was removed".to_owned(),
+            None => "the snapshot schedule was removed".to_owned(),
         };
         let since = known.map_or(self.now, |(_, since)| *since);
         self.backups.schedule = schedule.map(|schedule| (Arc::clone(schedule), since));
@@ -72,7 +72,7 @@ impl State {
             return Err(TOO_LONG);
         }
         self.backups.last_failure = Some(Arc::clone(failed));
-        let message = format!("a scheduled backup failed on {}: {}", failed.node, failed.message);
+        let message = format!("a scheduled snapshot failed on {}: {}", failed.node, failed.message);
         let event = Event { node: Some(failed.node.clone()), ..self.event(EventKind::BackupFailed, message) };
         events.push(event.with("error", &failed.message));
         Ok(Effect::CHANGED)

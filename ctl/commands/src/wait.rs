@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use self::service::output::with_output_of;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::progress::Progress;
+use crate::progress::{Progress, ProgressLog};
 use crate::run::{Run, find_service};
 
 pub mod backups;
@@ -63,6 +63,9 @@ fn is_progress(fewest: &mut usize, missing: usize) -> bool {
 /// A request that times out sooner than this is no evidence that the cluster does not respond.
 const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 
+/// A wait prints its progress to a pipe only after this time.
+const SILENT_TIME: Duration = Duration::from_secs(10);
+
 /// How long release commands extend the default time limit. It covers the migration of a large table.
 const RELEASE_TIME: Duration = Duration::from_secs(3600);
 
@@ -103,6 +106,7 @@ pub async fn until_for(
     mut evaluate: impl FnMut(&pb::ClusterStatus, Instant) -> Verdict,
 ) -> Result<pb::ClusterStatus, Failure> {
     let progress = Progress::new(run.out.draws_progress());
+    let mut log = ProgressLog::after(SILENT_TIME);
     let (mut missing, mut lacked_last) = (Vec::new(), None);
     let (mut fewest, mut copies) = (usize::MAX, Vec::new());
     let mut draining = draining::Draining::default();
@@ -148,6 +152,7 @@ pub async fn until_for(
             Err(failure) => return Err(failure),
         }
         progress.show(&missing);
+        log.show(run.out, &missing);
         let pause = pause_after(look);
         if Instant::now() + pause >= run.client.deadline() {
             break;

@@ -87,7 +87,8 @@ Examples:
     #[command(after_help = "Example:\n  musterctl service init exec > orders.toml")]
     Init {
         /// Driver: exec (a process), unit (a systemd unit), ocf (a resource agent), container, postgres (a
-        /// replicated PostgreSQL database), vip (a process with a virtual IP), claim (a process with a cloud
+        /// replicated PostgreSQL database), redis, valkey, mariadb, web (a container behind HTTPS),
+        /// vip (a process with a virtual IP), claim (a process with a cloud
         /// address), or job (a scheduled command)
         #[arg(value_name = "DRIVER")]
         driver: String,

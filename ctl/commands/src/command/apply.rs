@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use muster_core::id::ServiceName;
 use muster_core::problem::kind;
+use muster_core::spec::release::job_name;
 use muster_core::spec::{Confirmations, Mode, ServiceSpec};
 use muster_core::state::job::Cursor;
 use muster_core::time::Timestamp;
@@ -18,7 +19,7 @@ use muster_view::health;
 use muster_view::outcome::{Applied, AppliedService};
 use muster_view::plan::{Item, Plan};
 use muster_view::service::Service;
-use muster_view::state::{ApplyResult, ServiceState};
+use muster_view::state::{ApplyResult, HasState, RunState, ServiceState};
 use tokio::time::{Instant, sleep};
 
 use self::ownership::Survey;
@@ -321,6 +322,7 @@ async fn declare(
         Err(failure) => Err(failure),
     };
     if let Ok(status) = &result {
+        note_releases(run, services, &applied, status);
         let problems = problems(run, services, &applied, status, ports_reported).await;
         problems.iter().for_each(|problem| run.out.warn(problem));
         applied.warnings.extend(problems);
@@ -390,6 +392,23 @@ async fn until_files_are_current(
     let specs = services.iter().map(|declared| &declared.spec);
     let specs: Vec<&ServiceSpec> = specs.filter(|spec| existing.contains(spec.name.as_str())).collect();
     wait::files::until_current(run, specs.into_iter(), applied.revision).await
+}
+
+/// Reports each release command that has succeeded for a new version.
+fn note_releases(run: &Run, services: &[Declared], applied: &Applied, status: &pb::ClusterStatus) {
+    for Declared { spec, .. } in services.iter().filter(|it| it.spec.release_task().is_some()) {
+        let job = job_name(&spec.name);
+        let job_status = status.services.iter().find(|service| service.name == job.as_str());
+        let Some(last) = job_status.and_then(|service| service.job.as_ref()?.last.as_ref()) else { continue };
+
+        // The ID of a run is the revision at which it was queued.
+        if last.id >= applied.revision && last.state() == RunState::Succeeded {
+            run.out.note(&format!(
+                "the release command of {} has succeeded; 'musterctl job logs {job}' shows its output",
+                spec.name
+            ));
+        }
+    }
 }
 
 /// Prints when each job will run. Stopped jobs get a separate note.

@@ -1,8 +1,8 @@
 //! The service files that `service init` prints.
 
-/// The names of the templates: one for each driver and each short form of one, and one for a job.
+/// The names of the templates: one for each driver and each short form of one, one for a job, and one for a web application.
 pub fn names() -> Vec<&'static str> {
-    [muster_core::spec::Driver::NAMES, &["redis", "valkey", "mariadb", "job"]].concat()
+    [muster_core::spec::Driver::NAMES, &["redis", "valkey", "mariadb", "job", "web"]].concat()
 }
 
 /// The template of a driver; `NAME` stands for the service's name.
@@ -21,6 +21,7 @@ pub fn template(driver: &str, name: &str) -> Option<String> {
         "vip" => VIP,
         "claim" => CLAIM,
         "job" => JOB,
+        "web" => WEB,
         _ => return None,
     };
     Some(text.replace("NAME", name))
@@ -95,6 +96,25 @@ name = "main"
 [service.task.exec]
 command = ["/bin/sh", "-c", "echo run $MUSTER_RUN"]
 # user = "backup"
+"#;
+
+const WEB: &str = r#"# A Muster service that runs a web application behind HTTPS.
+# Validate: musterctl service validate -f FILE
+# Apply:    musterctl service apply -f FILE
+# Each host needs HAProxy, and Docker or Podman. Point the host name at the hosts, and open ports 80 and 443.
+[[service]]
+name = "NAME"
+mode = "replicated"
+count = 2
+port = [{ name = "http", port = "auto", container_port = 80, host = "www.example.com" }]
+
+[[service.task]]
+# release = ["python", "manage.py", "migrate"]     # runs once for each new version
+health.path = "/"
+[service.task.container]
+image = "docker.io/library/nginx:1.27"
+# env.DATABASE_URL = { url = "db/site" }           # the database site of the service db; see 'service init postgres'
+# env.SECRET_KEY = { secret = "NAME-key", generate = true }
 "#;
 
 const OCF: &str = r#"# A Muster service that runs an OCF resource agent, as Pacemaker would. Validate it on a host that has the agent.

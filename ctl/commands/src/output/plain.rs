@@ -31,6 +31,20 @@ pub fn log_line(text: &str) -> Cow<'_, str> {
     Cow::Owned(line)
 }
 
+/// Removes the colour sequences from a task's output.
+pub fn without_colours(text: &str) -> String {
+    let mut plain = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some(c) = rest.chars().next() {
+        let colour = colour_length(rest);
+        if colour == 0 {
+            plain.push(c);
+        }
+        rest = &rest[colour.max(c.len_utf8())..];
+    }
+    plain
+}
+
 /// Escapes the terminal control characters that the JSON encoder leaves, without changing the value.
 pub fn json(text: &str) -> Cow<'_, str> {
     let is_left = |c: char| !c.is_ascii_control() && is_terminal_control(c) || c == '\x7f';

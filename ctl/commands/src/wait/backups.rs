@@ -12,16 +12,13 @@ use super::service::output::with_output;
 use super::{SLOW, Verdict};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::output::plain::one_line;
-use crate::progress::Progress;
+use crate::progress::{Progress, ProgressLog};
 use crate::run::{Run, find_service};
 
 /// The default timeout of a call in which agents use the store. It exceeds their own limits, so that they report the cause.
 pub const STORE_TIME: Duration = Duration::from_secs(120);
 /// The default timeout of a wait. It is enough for 6 TB at 10 MB/s.
 const TRANSFER_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The least time between two lines of progress.
-const LINE_INTERVAL: Duration = Duration::from_secs(2);
 /// A fault ends the wait for the first backups after this time. The restart of a database causes shorter ones.
 const FAULT_TIME: Duration = Duration::from_secs(60);
 
@@ -35,7 +32,8 @@ pub async fn until(
 ) -> Result<(DataBackups, pb::ClusterStatus), Failure> {
     run.wait_at_most(TRANSFER_TIME);
     let progress = Progress::new(run.out.draws_progress());
-    let (mut missing, mut printed, mut next_line) = (Vec::new(), Vec::new(), Instant::now());
+    let mut log = ProgressLog::after(Duration::ZERO);
+    let mut missing = Vec::new();
     loop {
         match poll(run).await {
             Ok((backups, status)) => match evaluate(&backups, &status, Instant::now()) {
@@ -50,12 +48,7 @@ pub async fn until(
             Err(failure) => return Err(failure),
         }
         progress.show(&missing);
-        if !run.out.draws_progress() && missing != printed && Instant::now() >= next_line {
-            for condition in missing.iter().filter(|it| !printed.contains(*it)) {
-                run.out.note(&format!("waiting for {}", one_line(condition)));
-            }
-            (printed, next_line) = (missing.clone(), Instant::now() + LINE_INTERVAL);
-        }
+        log.show(run.out, &missing);
         if Instant::now() + SLOW >= run.client.deadline() {
             return Err(Failure::TimedOut { limit: run.client.limit(), waiting_for: missing, goes_on: true });
         }

@@ -176,7 +176,7 @@ fn describe(lines: &[pb::LogLine]) -> Option<String> {
     own.sort_by_key(|line| line.time_ms);
     let mut text = format!("last output of {} on {}:", newest.instance, newest.node);
     for line in own.iter().skip(own.len().saturating_sub(LINES.into())) {
-        let whole = String::from_utf8_lossy(&line.line);
+        let whole = plain::without_colours(&String::from_utf8_lossy(&line.line));
         let shown: String = whole.trim_end().chars().take(LINE_CHARS).collect();
         let cut = if shown.len() < whole.trim_end().len() { " [truncated]" } else { "" };
         text.push_str(&format!("\n  {} | {}{cut}", line.task, plain::one_line(&shown)));
@@ -215,7 +215,11 @@ mod tests {
             time_ms,
             ..Default::default()
         };
-        let lines = [line("n2", 5, "starting"), line("n2", 6, "no such file"), line("n1", 2, "earlier")];
+        let lines = [
+            line("n2", 5, "starting"),
+            line("n2", 6, "\x1b[1;31mno\x1b[0m such file"),
+            line("n1", 2, "earlier"),
+        ];
         let expected = "last output of web/0 on n2:\n  main | starting\n  main | no such file";
         assert_eq!(describe(&lines).as_deref(), Some(expected));
         assert_eq!(describe(&[]), None);

@@ -126,12 +126,11 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let (reporter, watchdog) = (Reporter::default(), watch::Sender::new(WatchdogState::Off));
     let (unclean_sender, unclean) = mpsc::channel(1);
     let paths = HostPaths::new(guard.clone(), &options);
-    let (links, replica_reports) = replica::Links::new(&keeper, &options, &health_sender);
+    let (links, replica_reports, data_sizes) = replica::Links::new(&keeper, &options, &health_sender);
     let drainer = draining::Drainer::new(&options, guard.clone(), &state);
     let (stop, parts) = (CancellationToken::new(), TaskTracker::new());
     let run = |part: BoxFuture<'static, ()>| drop(parts.spawn(stop.clone().run_until_cancelled_owned(part)));
-    run(claims::watch(&options, state.clone(), local.clone(), Arc::clone(&submit)));
-    run(backup_jobs::watch(&options, state.clone(), local.clone(), Arc::clone(&submit)));
+    watch_runners(&options, &state, &local, &submit).into_iter().for_each(run);
     let reconciler = Reconciler {
         node: options.node,
         node_name: options.node_name,
@@ -174,6 +173,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         unknown,
         watchdog,
         outdated: watch::Sender::default(),
+        data_sizes,
         data_dir: options.data_dir,
         run_dir: options.guard.run_dir().map(PathBuf::from),
         files: files.store(),
@@ -184,6 +184,19 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     run(Box::pin(files.run(handle.clone())));
     parts.close();
     handle
+}
+
+/// The tasks that follow the runners of claims and of backup jobs.
+fn watch_runners(
+    options: &Options,
+    state: &watch::Receiver<Arc<State>>,
+    local: &watch::Receiver<Arc<Vec<LocalInstance>>>,
+    submit: &Arc<dyn Submit>,
+) -> [BoxFuture<'static, ()>; 2] {
+    [
+        claims::watch(options, state.clone(), local.clone(), Arc::clone(submit)),
+        backup_jobs::watch(options, state.clone(), local.clone(), Arc::clone(submit)),
+    ]
 }
 
 fn log_start(options: &Options) {
@@ -224,6 +237,7 @@ pub struct AgentHandle {
     unknown: watch::Receiver<Vec<SlotId>>,
     watchdog: watch::Sender<WatchdogState>,
     outdated: watch::Sender<Arc<Vec<replaced_files::Outdated>>>,
+    data_sizes: replica::DataSizes,
     data_dir: PathBuf,
     run_dir: Option<PathBuf>,
     files: Option<Arc<TaskFiles>>,
@@ -237,6 +251,12 @@ impl AgentHandle {
     #[must_use]
     pub fn guard_view(&self) -> GuardView {
         self.view.borrow().clone()
+    }
+
+    /// The size of a local database's data directory, if its runner has measured it.
+    #[must_use]
+    pub fn data_bytes(&self, slot: &SlotId) -> Option<u64> {
+        self.data_sizes.borrow().get(slot).copied()
     }
 
     /// Whether its tasks are processes of this machine, and not simulated.

@@ -4,6 +4,7 @@
 pub mod backend;
 pub mod channel;
 pub mod data_dir;
+mod data_size;
 mod device;
 mod disk;
 pub mod external;

@@ -65,6 +65,9 @@ pub(super) struct Runner {
     pub pid: i32,
 }
 
+/// The size of each database's data directory in bytes, as its runner has reported it.
+pub(super) type DataSizes = watch::Sender<BTreeMap<SlotId, u64>>;
+
 /// The handles that every link uses.
 #[derive(Clone)]
 struct Shared {
@@ -80,6 +83,7 @@ struct Shared {
     health: mpsc::Sender<HealthReport>,
     probes: Probes,
     findings: Findings,
+    data_sizes: DataSizes,
 }
 
 /// The links to all runners of this host.
@@ -89,12 +93,12 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// Uses the same handles as `keeper`. Returns the receiver of the runners' reports too.
+    /// Uses the same handles as `keeper`. Also returns the receiver of the runners' reports, and the sizes of their data.
     pub fn new(
         keeper: &SessionKeeper,
         options: &Options,
         health: &mpsc::Sender<HealthReport>,
-    ) -> (Self, mpsc::Receiver<(Runner, Report)>) {
+    ) -> (Self, mpsc::Receiver<(Runner, Report)>, DataSizes) {
         let (reports, receiver) = mpsc::channel(HEALTH_REPORTS_MAX);
         let shared = Shared {
             cluster: options.cluster,
@@ -109,8 +113,10 @@ impl Links {
             health: health.clone(),
             probes: options.problems.probes.clone(),
             findings: Findings::new(&options.problems),
+            data_sizes: DataSizes::default(),
         };
-        (Self { shared, links: BTreeMap::new() }, receiver)
+        let data_sizes = shared.data_sizes.clone();
+        (Self { shared, links: BTreeMap::new() }, receiver, data_sizes)
     }
 
     /// Keeps a link to a slot's runner, or to none. `is_suspended`: the runner may be frozen.
@@ -121,7 +127,9 @@ impl Links {
             sender.send_if_modified(|old| std::mem::replace(old, is_suspended) != is_suspended);
             return;
         }
-        self.links.remove(slot);
+        if self.links.remove(slot).is_some() {
+            self.shared.data_sizes.send_if_modified(|sizes| sizes.remove(slot).is_some());
+        }
         if let Some(runner) = runner {
             let (sender, is_suspended) = watch::channel(is_suspended);
             let silence = Silence::new(is_suspended, clock::monotonic());
@@ -160,6 +168,16 @@ impl Link {
             sleep(pause).await;
             pause = CONNECT_PAUSES.after(pause);
         }
+    }
+
+    fn record_size(&self, data_bytes: Option<u64>) {
+        let slot = &self.runner.id.slot;
+        self.shared.data_sizes.send_modify(|sizes| {
+            match data_bytes {
+                Some(bytes) => sizes.insert(slot.clone(), bytes),
+                None => sizes.remove(slot),
+            };
+        });
     }
 
     /// Runs until the connection fails.
@@ -208,6 +226,7 @@ impl Link {
                     let (mut report, diagnostics) = received?;
                     probes.replace(outcomes_of(&state, &self.runner.id.slot.service, diagnostics.probes));
                     findings.replace(&state, diagnostics.findings);
+                    self.record_size(diagnostics.data_bytes);
                     remove_unsupported_fields(&state, &mut report);
                     let reported = report.disk_mark.filter(|_| state.has_features(features::LEVEL_15_DISK_MARKS));
                     report.disk_mark = DiskMark::later(self.recorded(&state).and_then(|it| it.disk_mark), reported);

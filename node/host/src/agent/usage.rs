@@ -1,4 +1,4 @@
-//! Measures the load of this node and its instances. Nothing is measured unless a caller requests it.
+//! Measures the load of this node and its instances.
 
 mod cpu;
 mod machine;
@@ -6,7 +6,7 @@ mod memory;
 pub(crate) mod processes;
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const NOT_RUNNING: &str = "none of its tasks is running";
 /// Limits the threads that read kernel files, including those whose caller has given up.
 static READERS: Semaphore = Semaphore::const_new(4);
+/// The same for the space of a file system. It is separate, because that call can hang.
+static DISK_READER: Semaphore = Semaphore::const_new(1);
 /// Limits the requests to container engines. It is separate, so that a hung engine affects only containers.
 static ENGINE_REQUESTS: Semaphore = Semaphore::const_new(8);
 
@@ -79,6 +81,43 @@ impl Resources {
             read(move || Ok(Self::new(total(&all, cpu::time_us), total(&all, memory::bytes)))).await
         };
         within(limit, measuring).await.unwrap_or_else(Self::unknown)
+    }
+}
+
+/// The memory of the host and the space of one of its file systems, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct HostSpace {
+    /// The memory that is not available to new processes.
+    pub memory_used: u64,
+    pub memory_total: u64,
+    /// The space that is available to users other than root.
+    pub disk_free: u64,
+    pub disk_total: u64,
+}
+
+impl HostSpace {
+    /// Measures the host, and the file system that holds `directory`.
+    pub async fn measure(directory: PathBuf, limit: Duration) -> Option<Self> {
+        let reading = async {
+            let turn = DISK_READER.acquire().await;
+            let measure = move || {
+                let _turn = turn;
+                Self::read(&directory).ok()
+            };
+            muster_base::blocking::run(measure).await.ok()?
+        };
+        timeout(limit, reading).await.ok()?
+    }
+
+    fn read(directory: &Path) -> io::Result<Self> {
+        let proc = Path::new(PROC);
+        let disk = rustix::fs::statvfs(directory)?;
+        Ok(Self {
+            memory_used: machine::memory_bytes(proc)?,
+            memory_total: machine::total_memory_bytes(proc)?,
+            disk_free: disk.f_bavail.saturating_mul(disk.f_frsize),
+            disk_total: disk.f_blocks.saturating_mul(disk.f_frsize),
+        })
     }
 }
 

@@ -33,6 +33,7 @@ struct Status {
     report: Report,
     probes: Vec<TestOutcome>,
     findings: Vec<Finding>,
+    data_bytes: Option<u64>,
 }
 
 /// The rest of such a line. It is parsed separately, because serde cannot read numeric keys in a flattened field.
@@ -43,6 +44,8 @@ pub struct Diagnostics {
     pub probes: Vec<TestOutcome>,
     /// Its other findings.
     pub findings: Vec<Finding>,
+    /// The size of the data directory.
+    pub data_bytes: Option<u64>,
 }
 
 /// The transport of a connection.
@@ -112,6 +115,7 @@ pub(super) struct Endpoint {
     pub progress: watch::Receiver<Option<String>>,
     pub disk: watch::Receiver<Disk>,
     pub outcomes: Outcomes,
+    pub data_bytes: watch::Receiver<Option<u64>>,
 }
 
 impl Endpoint {
@@ -150,7 +154,12 @@ impl Endpoint {
             report.message = self.progress.borrow().clone().or(report.message);
             self.disk.borrow().amend(&mut report);
             report.truncate();
-            let status = Status { report, probes: self.outcomes.list(), findings: self.outcomes.findings() };
+            let status = Status {
+                report,
+                probes: self.outcomes.list(),
+                findings: self.outcomes.findings(),
+                data_bytes: *self.data_bytes.borrow(),
+            };
             if let Some(connection) = &mut agent
                 && connection.send(&status).await.is_err()
             {
@@ -180,11 +189,16 @@ mod tests {
         let report = Report { run: 7, standbys: Some([(1, 0)].into()), ..Report::default() };
         let probes = vec![TestOutcome { kind: "replication".to_owned(), peer: Some(1), failure: None }];
         let findings = vec![Finding::new("database_missing", "it is gone".to_owned())];
-        let status = Status { report: report.clone(), probes: probes.clone(), findings: findings.clone() };
+        let data_bytes = Some(4096);
+        let status =
+            Status { report: report.clone(), probes: probes.clone(), findings: findings.clone(), data_bytes };
         runner.send(&status).await.unwrap();
         assert_eq!(agent.receive::<Report>().await.unwrap(), report);
         runner.send(&status).await.unwrap();
-        assert_eq!(agent.receive_report().await.unwrap(), (report.clone(), Diagnostics { probes, findings }));
+        assert_eq!(
+            agent.receive_report().await.unwrap(),
+            (report.clone(), Diagnostics { probes, findings, data_bytes })
+        );
         runner.send(&report).await.unwrap();
         assert_eq!(agent.receive_report().await.unwrap(), (report, Diagnostics::default()));
     }

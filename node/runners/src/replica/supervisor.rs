@@ -82,7 +82,10 @@ pub(super) async fn run<B: Backend>(mut backend: B, config: &Config, keep: Optio
     let ((sender, directives), (condition, mut disk)) = (watch::channel(None), watch::channel(Disk::Working));
     let outcomes = Outcomes::default();
     backend.start_probes(&directives, &outcomes);
+    let (size_sender, data_bytes) = watch::channel(None);
+    tokio::spawn(super::data_size::watch(config.data.clone(), reports.subscribe(), size_sender));
     let endpoint = Endpoint {
+        data_bytes,
         listener,
         agent_user: config.agent_user,
         directives: sender,

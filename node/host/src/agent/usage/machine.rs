@@ -23,6 +23,10 @@ pub(super) fn memory_bytes(proc: &Path) -> io::Result<u64> {
     })
 }
 
+pub(super) fn total_memory_bytes(proc: &Path) -> io::Result<u64> {
+    read(&proc.join("meminfo"), |info| field(info, "MemTotal:")?.checked_mul(1024))
+}
+
 fn read(path: &Path, parse: impl Fn(&str) -> Option<u64>) -> io::Result<u64> {
     let text = fs::read_to_string(path).map_err(|error| cannot_read(path, &error))?;
     parse(&text).ok_or_else(|| cannot_read(path, &"unknown format"))

@@ -198,7 +198,7 @@ impl DataDir {
         if let Err(error) = self.copy_all(&incoming).await {
             self.discard_incoming().await;
             return Err(Error::Failed(format!(
-                "cannot keep a copy of the diverged data ({error}); free some space, remove {}.old-*, or set keep_old_data = 0",
+                "cannot keep a copy of the diverged data ({error}); correct that cause, or set keep_old_data = 0; if the disk is full, remove {}.old-*",
                 self.path.display()
             )));
         }

@@ -10,6 +10,7 @@ mod pause;
 mod volumes;
 
 use muster_api::handles::Handles;
+use muster_api::usage_history;
 use muster_config::Config;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -32,6 +33,7 @@ pub fn start(
     let pause = pause::run(config.node.run_dir.clone(), handles.published.structural_changes.clone());
     tasks.spawn(stop.clone().run_until_cancelled_owned(pause));
     tasks.spawn(stop.clone().run_until_cancelled_owned(client_lists::run(handles.clone())));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(usage_history::record_forever(handles.clone())));
     tasks.spawn(dns::run(config.clone(), handles.clone(), stop.clone()));
     tasks.spawn(stop.clone().run_until_cancelled_owned(volumes::run(config, handles)));
 }

@@ -177,22 +177,39 @@ pub fn meter(used: u32, total: u32, label: &str) -> Markup {
     }
 }
 
-/// Lease headroom over time, from zero to the lease duration. Unknown samples leave a gap.
+/// The used share of a size in bytes.
+pub fn size_meter(used: u64, total: u64, label: &str) -> Markup {
+    let mib = |bytes: u64| u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
+    meter(mib(used), mib(total), label)
+}
+
+/// Lease headroom over time, from zero to the lease duration.
 pub fn sparkline(samples: &[Option<i64>], ttl_ms: u32, class: &str) -> Markup {
-    let height = |sample: i64| 270 - sample.clamp(0, ttl_ms.into()) * 250 / i64::from(ttl_ms.max(1));
-    let mut points: Vec<(usize, i64)> =
-        samples.iter().enumerate().filter_map(|(x, sample)| Some((x, height((*sample)?)))).collect();
-    if let [Some(only)] = samples {
-        points.push((1, height(*only)));
+    let mut values: Vec<Option<u64>> =
+        samples.iter().map(|sample| Some(u64::try_from((*sample)?).unwrap_or(0))).collect();
+    if let [only] = values[..] {
+        values.push(only);
     }
-    let width = samples.len().saturating_sub(1).max(1);
+    line(&values, ttl_ms.into(), class)
+}
+
+/// Values over time, from zero to `top`. Unknown values leave a gap.
+pub fn line(values: &[Option<u64>], top: u64, class: &str) -> Markup {
+    let height = |value: u64| 270 - Scale(top).position(value) / 40;
+    let points: Vec<(usize, u64)> =
+        values.iter().enumerate().filter_map(|(x, value)| Some((x, height((*value)?)))).collect();
+    let width = values.len().saturating_sub(1).max(1);
     html! {
         svg class={ "spark " (class) } viewBox={ "0 0 " (width) " 280" } preserveAspectRatio="none" aria-hidden="true" {
             @for run in points.chunk_by(|a, b| a.0 + 1 == b.0) {
-                @if let [(first, _), .., (last, _)] = run {
-                    @let line = run.iter().map(|(x, y)| format!("{x},{y}")).collect::<Vec<_>>().join(" ");
-                    polygon points={ (first) ",280 " (line) " " (last) ",280" } {}
-                    polyline points=(line) {}
+                @match run {
+                    [(first, _), .., (last, _)] => {
+                        @let line = run.iter().map(|(x, y)| format!("{x},{y}")).collect::<Vec<_>>().join(" ");
+                        polygon points={ (first) ",280 " (line) " " (last) ",280" } {}
+                        polyline points=(line) {}
+                    },
+                    [(x, y)] => { polyline.point points={ (x) "," (y) " " (x) "," (y) } {} },
+                    [] => {},
                 }
             }
         }

@@ -37,6 +37,8 @@ pub enum Page {
     Backups,
     /// Fragment: the measured usage of the object in the parameter `service` or `node`.
     Usage,
+    /// Fragment: the usage of a service in the last hour.
+    History(String),
     /// Fragment: the effect of one further failure.
     Risks,
     /// Fragment: the result of a simulation.
@@ -179,6 +181,7 @@ impl Route {
             ["audit"] => Page::Audit,
             ["backups"] => Page::Backups,
             ["part", "usage"] => Page::Usage,
+            ["part", "history", name] => Page::History(name.to_owned()),
             ["part", "risks"] => Page::Risks,
             ["part", "simulation"] => Page::Simulation,
             ["part", "placement", name] => Page::Placement(name.to_owned()),
@@ -264,6 +267,7 @@ impl Page {
             Self::Audit => "/audit".to_owned(),
             Self::Backups => "/backups".to_owned(),
             Self::Usage => "/part/usage".to_owned(),
+            Self::History(name) => format!("/part/history/{}", encode(name)),
             Self::Risks => "/part/risks".to_owned(),
             Self::Simulation => "/part/simulation".to_owned(),
             Self::Placement(name) => format!("/part/placement/{}", encode(name)),

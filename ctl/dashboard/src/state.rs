@@ -56,7 +56,8 @@ pub fn service(service: &Service) -> (Tone, &str) {
 
 /// The findings that mean an outage, worst first.
 pub fn critical(status: &Status) -> impl Iterator<Item = &Finding> {
-    status.cluster.health.iter().filter(|finding| finding.severity == Severity::Critical)
+    let findings = status.cluster.health.iter();
+    findings.filter(|finding| finding.severity == Severity::Critical && finding.caused_by.is_none())
 }
 
 /// Splits a finding's message at its first colon or semicolon, into a heading and the cause.

@@ -135,7 +135,7 @@ fn kept(fake: &Fake, ports: &[(u64, &str)]) {
             let mut spec = present.clone();
             let Some(pb::task_spec::Driver::Exec(exec)) = &mut spec.tasks[0].driver else { panic!("exec") };
             (*port).clone_into(exec.command.last_mut().unwrap());
-            pb::KeptDeclaration { made: *made, spec: Some(spec) }
+            pb::KeptDeclaration { made: *made, spec: Some(spec), applied: None }
         })
         .collect();
 }

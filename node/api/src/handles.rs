@@ -26,6 +26,15 @@ use muster_cluster::session_health::Healths;
 use muster_host::agent::AgentHandle;
 use muster_storage::history::History;
 
+/// Measurements of usage, which are not replicated.
+#[derive(Clone, Default)]
+pub struct UsageRecords {
+    /// The usage of services on this node in the last hour.
+    pub(crate) history: watch::Sender<crate::usage_history::UsageHistory>,
+    /// The latest measurements of all nodes, for the status.
+    pub(crate) latest: watch::Sender<crate::ops::measurements::Measurements>,
+}
+
 /// Everything that the API needs of this agent.
 #[derive(Clone)]
 pub struct Handles {
@@ -85,6 +94,8 @@ pub struct Handles {
     pub balancer: watch::Sender<crate::balancer_status::BalancerStatus>,
     /// The state of this node's ingress.
     pub ingress: watch::Sender<crate::ingress_status::IngressStatus>,
+    /// The measurements that are kept in memory.
+    pub usage_records: UsageRecords,
     /// The counters of this node's DNS server.
     pub dns: crate::dns_status::DnsStatus,
     /// The problems that the agent's components report about themselves.

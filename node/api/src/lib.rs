@@ -30,6 +30,7 @@ mod ops;
 pub mod subprocess;
 pub mod supplied_certificates;
 pub mod trace_status;
+pub mod usage_history;
 pub mod voter_clocks;
 
 pub use self::grpc::{Api, InProcess, serve};

@@ -31,6 +31,7 @@ mod leases;
 mod link;
 mod login;
 mod logs;
+pub(crate) mod measurements;
 mod nodes;
 mod planner;
 mod plans;

@@ -26,6 +26,7 @@ pub mod route;
 pub mod scale;
 pub mod selector;
 pub mod shorthand;
+mod summary;
 pub mod suspension;
 pub mod task;
 pub mod task_file;

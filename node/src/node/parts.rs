@@ -145,6 +145,7 @@ impl Parts {
             autoscaler: watch::Sender::default(),
             balancer: watch::Sender::default(),
             ingress: watch::Sender::default(),
+            usage_records: Default::default(),
             dns: muster_api::dns_status::DnsStatus::default(),
             problems,
             rejections,

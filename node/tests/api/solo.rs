@@ -238,10 +238,10 @@ impl Solo {
             Proposer::new(id, name, raft.clone(), leader_view.clone(), peers.clone(), state.clone());
         let keyring = Keyring::open(directory.path()).unwrap();
         let options = agent_options(&member, directory.path(), &keyring, &state, &peers);
-        let agent = agent::start(options, state.clone(), Arc::new(proposer.clone()));
         let (fenced, fenced_receiver) = mpsc::channel(1);
         let (healths, healths_receiver) = watch::channel(Healths::default());
         let handles = Handles {
+            agent: agent::start(options, state.clone(), Arc::new(proposer.clone())),
             dashboard_urls: Arc::default(),
             balancer_addresses: Arc::default(),
             authorizer: Authorizer::new(id, state.clone(), rejections.clone(), recorder.clone()),
@@ -266,13 +266,13 @@ impl Solo {
             history,
             healths: healths_receiver,
             fenced,
-            agent,
             warnings: Arc::new([]),
             superseded: watch::Sender::default(),
             traces: watch::Sender::default(),
             autoscaler: watch::Sender::default(),
             balancer: watch::Sender::default(),
             ingress: watch::Sender::default(),
+            usage_records: Default::default(),
             supplied: Default::default(),
             dns: Default::default(),
             problems: Default::default(),

@@ -1,6 +1,7 @@
 //! The list of problems that `status`, `check`, the dashboard and the metrics show. It is a function of the status alone.
 
 mod catalog;
+mod causes;
 mod check;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use serde::Serialize;
 
 pub use self::catalog::concerns_routes;
 pub(crate) use self::catalog::remedy;
+pub use self::causes::{Cause, Group, grouped};
 pub use self::check::Check;
 use crate::node::Node;
 use crate::service::Service;
@@ -47,17 +49,29 @@ pub struct Finding {
     pub remedy: Option<String>,
     /// The path of the runbook below `/usr/share/doc/muster`, such as `docs/runbooks/lost-quorum.md`; null if there is none.
     pub runbook: Option<String>,
+    /// The finding of which this one is a consequence; null if none is known.
+    pub caused_by: Option<Cause>,
+    /// For a lost node: whether the sites serve, and whether they survive another failure.
+    pub effect: Option<String>,
     /// Whether another finding describes the same fault. JSON and metrics have both, because scripts select them by kind.
     #[serde(skip)]
     is_repetition: bool,
 }
 
 /// The findings to display: one for each fault.
-pub fn distinct(findings: &[Finding]) -> Vec<&Finding> {
+fn distinct(findings: &[Finding]) -> Vec<&Finding> {
     findings.iter().filter(|finding| !finding.is_repetition).collect()
 }
 
 impl Finding {
+    /// The message, followed by the effect.
+    pub fn text(&self) -> String {
+        match &self.effect {
+            Some(effect) => format!("{}; {effect}", self.message),
+            None => self.message.clone(),
+        }
+    }
+
     fn of_cluster(kind: &str, message: String) -> Self {
         Self::new(kind, None, None, message)
     }
@@ -99,6 +113,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
         });
     }
     found.sort_by_key(|finding| finding.severity);
+    causes::attribute(status, &mut found);
     found
 }
 

@@ -38,6 +38,7 @@ pub mod rollout;
 pub mod route;
 pub mod secret;
 pub mod service;
+pub mod site;
 pub mod size;
 pub mod state;
 pub mod status;

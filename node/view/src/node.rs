@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::service::Instance;
 use crate::state::{AgentState, LeaseState, LinkState, NodeRole, NodeState};
 use crate::status::Problem;
-use crate::usage::Usage;
+use crate::usage::{HostUsage, Usage};
 use crate::{Resources, iso, some, time};
 
 /// A node.
@@ -67,6 +67,9 @@ pub struct Node {
     pub capacity: Resources,
     /// The resources that its instances reserve; not a measurement.
     pub used: Resources,
+    /// Its measured memory and disk space; present only in `status`, if the node has reported them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub space: Option<HostUsage>,
     /// The mechanism that kills exclusive tasks before the lease expires: kernel or user; null without a session.
     pub enforcement: Option<String>,
     /// Time at which the node joined.
@@ -168,6 +171,7 @@ impl From<pb::NodeStatus> for Node {
             name: wire.name,
             id: wire.id,
             role: wire.role.as_str().into(),
+            space: wire.usage.map(HostUsage::from),
             wanted_role: some(&wire.wanted_role),
             state: wire.state.as_str().into(),
             session: wire.session,

@@ -211,12 +211,27 @@ impl From<pb::RouteStatus> for Route {
             certificate: wire.certificate.map(RouteCertificate::from),
             rules: wire.rules,
             redirect: some(&wire.redirect),
-            traffic: wire.traffic.map(
-                |pb::RouteTraffic { requests_per_second, error_ratio, response_time_ms, nodes }| {
-                    RouteTraffic { requests_per_second, error_ratio, response_time_ms, nodes }
-                },
-            ),
+            traffic: wire.traffic.map(RouteTraffic::from),
         }
+    }
+}
+
+impl From<pb::RouteTraffic> for RouteTraffic {
+    fn from(wire: pb::RouteTraffic) -> Self {
+        let pb::RouteTraffic { requests_per_second, error_ratio, response_time_ms, nodes } = wire;
+        Self { requests_per_second, error_ratio, response_time_ms, nodes }
+    }
+}
+
+impl RouteTraffic {
+    /// The request rate, the share of errors and the response time as text. Unknown ones are empty.
+    pub fn figures(&self) -> [String; 3] {
+        let number = |value: f64| format!("{value:.*}", usize::from(value > 0.0 && value < 10.0));
+        [
+            number(self.requests_per_second),
+            self.error_ratio.map(|ratio| format!("{} %", number(ratio * 100.0))).unwrap_or_default(),
+            self.response_time_ms.map(|ms| format!("{} ms", number(ms))).unwrap_or_default(),
+        ]
     }
 }
 
@@ -255,15 +270,9 @@ impl Route {
         parts.join("; ")
     }
 
-    /// The request rate, the share of errors and the response time as text. Unknown ones are empty.
+    /// See [`RouteTraffic::figures`].
     pub fn traffic_figures(&self) -> [String; 3] {
-        let Some(traffic) = &self.traffic else { return Default::default() };
-        let number = |value: f64| format!("{value:.*}", usize::from(value > 0.0 && value < 10.0));
-        [
-            number(traffic.requests_per_second),
-            traffic.error_ratio.map(|ratio| format!("{} %", number(ratio * 100.0))).unwrap_or_default(),
-            traffic.response_time_ms.map(|ms| format!("{} ms", number(ms))).unwrap_or_default(),
-        ]
+        self.traffic.as_ref().map(RouteTraffic::figures).unwrap_or_default()
     }
 
     /// The target of a redirected host, or else the keys of the route's rules.

@@ -301,6 +301,12 @@ pub struct ServiceDetail {
     /// The service spec as TOML.
     #[serde(skip)]
     pub file: String,
+    /// The name of the PostgreSQL database, if exactly one is declared.
+    #[serde(skip)]
+    pub only_database: Option<String>,
+    /// The URL of the published port of Redis, Valkey or MariaDB.
+    #[serde(skip)]
+    pub local_address: Option<String>,
     /// Annotations, by key.
     pub annotations: BTreeMap<String, String>,
     /// Creation time.

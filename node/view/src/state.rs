@@ -314,6 +314,16 @@ status_enums! {
         Undetermined = "unknown",
     }
 
+    /// The state of a service with routes, as its visitors see it.
+    enum SiteState in SiteStatus {
+        Serving = "serving",
+        Degraded = "degraded",
+        Down = "down",
+        Starting = "starting",
+        Stopped = "stopped",
+        Undetermined = "unknown",
+    }
+
     /// The source of a routed host's certificate.
     enum CertificateSource {
         Acme = "acme",

@@ -8,6 +8,7 @@ use crate::health::{self, Finding};
 use crate::node::Node;
 use crate::route::{self, AcmeSettings, IngressSettings};
 use crate::service::Service;
+use crate::site::Site;
 use crate::state::LocalLease;
 use crate::volume::{VolumePool, VolumeSet};
 use crate::{iso, some};
@@ -25,6 +26,10 @@ pub struct Status {
     pub volume_sets: Vec<VolumeSet>,
     /// The nodes' pools for replicated volumes, sorted by node.
     pub volume_pools: Vec<VolumePool>,
+    /// At most ten services with routes, those without a ready instance first.
+    pub sites: Vec<Site>,
+    /// The number of further services with routes.
+    pub unlisted_sites: u32,
 }
 
 /// Cluster-wide status.
@@ -224,6 +229,8 @@ impl From<pb::ClusterStatus> for Status {
             services: wire.services.into_iter().map(Service::from).collect(),
             volume_sets: wire.volume_sets.into_iter().map(VolumeSet::from).collect(),
             volume_pools: wire.volume_pools.into_iter().map(VolumePool::from).collect(),
+            sites: wire.sites.into_iter().map(Site::from).collect(),
+            unlisted_sites: wire.unlisted_sites,
         };
         status.cluster.health = health::findings(&status);
         status

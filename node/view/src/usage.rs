@@ -1,11 +1,37 @@
 //! The measured CPU and memory usage of instances and hosts.
 
 use muster_proto::v1 as pb;
+pub use muster_proto::v1::UsagePoint;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::service::Instance;
 use crate::some;
+
+/// The period of one point in the history of a service's usage.
+pub const HISTORY_PERIOD_MS: u64 = 30_000;
+/// The number of points in that history, which covers an hour.
+pub const HISTORY_POINTS: u64 = 120;
+
+/// The memory and the disk space of a host.
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
+pub struct HostUsage {
+    /// The memory that is not available to new processes.
+    pub memory_used_bytes: u64,
+    /// All memory.
+    pub memory_total_bytes: u64,
+    /// The free space on the file system of the agent's data directory.
+    pub disk_free_bytes: u64,
+    /// The size of that file system.
+    pub disk_total_bytes: u64,
+}
+
+impl From<pb::HostUsage> for HostUsage {
+    fn from(wire: pb::HostUsage) -> Self {
+        let pb::HostUsage { memory_used_bytes, memory_total_bytes, disk_free_bytes, disk_total_bytes } = wire;
+        Self { memory_used_bytes, memory_total_bytes, disk_free_bytes, disk_total_bytes }
+    }
+}
 
 /// A measurement of an instance or a host.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
@@ -14,6 +40,9 @@ pub struct Usage {
     pub cpu_time_ms: Option<u64>,
     /// Memory in use, without reclaimable file cache; null if unknown.
     pub memory_bytes: Option<u64>,
+    /// The size of a database's data directory; present once it has been measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_bytes: Option<u64>,
     /// The reason why a value is unknown.
     pub problem: Option<String>,
     /// The time of the measurement on the host's monotonic clock.
@@ -26,6 +55,7 @@ impl From<&pb::MeasuredUsage> for Usage {
         Self {
             cpu_time_ms: wire.cpu_us.map(|time| time / 1000),
             memory_bytes: wire.memory_bytes,
+            data_bytes: wire.data_bytes,
             problem: some(&wire.problem),
             clock_us: wire.clock_us,
         }

@@ -159,7 +159,16 @@ writes! {
 impl Client {
     /// Returns the status of the whole cluster; with `stale`, from the contacted agent's own copy of the state.
     pub async fn get_status(&mut self, stale: bool) -> Result<pb::ClusterStatus, Failure> {
-        let mut request = pb::GetStatusRequest { stale, paged: true, after: String::new() };
+        self.status_pages(pb::GetStatusRequest { stale, ..Default::default() }).await
+    }
+
+    /// [`Self::get_status`] with the sites and the usage of the nodes.
+    pub async fn get_overview(&mut self, stale: bool) -> Result<pb::ClusterStatus, Failure> {
+        self.status_pages(pb::GetStatusRequest { stale, overview: true, ..Default::default() }).await
+    }
+
+    async fn status_pages(&mut self, request: pb::GetStatusRequest) -> Result<pb::ClusterStatus, Failure> {
+        let mut request = pb::GetStatusRequest { paged: true, ..request };
         let rpc = |mut grpc: Grpc, request| async move { grpc.get_status(request).await };
         let mut all = self.call(request.clone(), rpc).await?;
         while !all.next.is_empty() {

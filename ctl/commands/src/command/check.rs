@@ -16,7 +16,7 @@ const TIMED_OUT: &str = "MU2010";
 /// # Errors
 /// If a call fails or the quorum is lost; or if the simulation timed out and nothing else needs attention.
 pub async fn check(run: &mut Run) -> Result<Exit, Failure> {
-    let status = match run.status().await {
+    let status = match run.client.get_overview(run.stale).await {
         Ok(status) => Status::from(status),
         Err(failure) if failure.exit() == Exit::NoQuorum => {
             let local = run.client.get_status(true).await.map(Status::from);

@@ -6,6 +6,7 @@ use muster_core::spec::file::ServiceEntry;
 use muster_proto::v1 as pb;
 use muster_view::change::{Change, changes};
 use muster_view::event::Event;
+use muster_view::site::Authorship;
 
 use super::service::specs::to_spec;
 use super::{Run, each_once, events, find_service};
@@ -54,43 +55,48 @@ async fn events_of(run: &mut Run, service: &str, limit: u32) -> Result<Vec<pb::E
     Ok(all)
 }
 
-/// The versions of a service's spec that the cluster keeps, oldest first, each with the revision that created it.
+/// A version of a service's spec.
+pub struct KeptVersion {
+    /// The revision that created it.
+    pub made: u64,
+    /// When and by whom.
+    pub applied: Authorship,
+    /// The spec.
+    pub spec: ServiceEntry,
+}
+
+/// The versions of a service's spec that the cluster keeps, oldest first.
 ///
 /// # Errors
 /// As for any call.
-pub async fn versions(
-    client: &mut Client,
-    service: &str,
-    stale: bool,
-) -> Result<Vec<(u64, ServiceEntry)>, Failure> {
+pub async fn versions(client: &mut Client, service: &str, stale: bool) -> Result<Vec<KeptVersion>, Failure> {
     let names = vec![service.to_owned()];
     let request = pb::ListServicesRequest { names, stale, with_kept: true, ..Default::default() };
     let Some(view) = client.list_services(request).await?.services.pop() else { return Ok(Vec::new()) };
-    let current = pb::KeptDeclaration { made: view.made, spec: view.spec };
-    let readable = view
-        .kept
-        .into_iter()
-        .chain([current])
-        .filter_map(|version| Some((version.made, ServiceEntry::from(&to_spec(version.spec?).ok()?))));
+    let current = pb::KeptDeclaration { made: view.made, spec: view.spec, applied: view.applied };
+    let readable = view.kept.into_iter().chain([current]).filter_map(|version| {
+        let spec = ServiceEntry::from(&to_spec(version.spec?).ok()?);
+        Some(KeptVersion { made: version.made, applied: version.applied.into(), spec })
+    });
     Ok(readable.collect())
 }
 
 /// The changes of each kept version, by the revision that created it. A removed service has none.
 async fn declared(run: &mut Run, service: &str, events: &[pb::Event]) -> BTreeMap<u64, Vec<Change>> {
     let mut kept = versions(&mut run.client, service, run.stale).await.unwrap_or_default();
-    kept.sort_by_key(|(made, _)| *made);
+    kept.sort_by_key(|version| version.made);
     let was_scaled = |from: u64, to: u64| {
         events.iter().any(|event| event.kind == SCALED && (from..to).contains(&event.revision))
     };
     let mut all = BTreeMap::new();
     for (at, pair) in kept.windows(2).enumerate() {
-        let [(_, before), (made, after)] = pair else { continue };
-        let end = kept.get(at + 2).map_or(u64::MAX, |(next, _)| *next);
-        let mut found = changes(before, after);
+        let [before, after] = pair else { continue };
+        let end = kept.get(at + 2).map_or(u64::MAX, |next| next.made);
+        let mut found = changes(&before.spec, &after.spec);
         // A kept version has its final count; a scaling operation is shown by its own event.
-        found.retain(|change| change.key != "count" || !was_scaled(*made, end));
-        if *made > 0 {
-            all.insert(*made, found);
+        found.retain(|change| change.key != "count" || !was_scaled(after.made, end));
+        if after.made > 0 {
+            all.insert(after.made, found);
         }
     }
     all

@@ -43,15 +43,15 @@ pub(super) async fn fetch_or_local(run: &mut Run) -> Result<(pb::ClusterStatus, 
     let all = run.timeout.unwrap_or(super::TIMEOUT);
     run.client.set_limit(all);
     if run.stale {
-        return Ok((run.status().await?, None));
+        return Ok((run.client.get_overview(true).await?, None));
     }
     run.client.log_in().await?;
     run.client.set_limit(all.min(PATIENCE));
-    match run.status().await {
+    match run.client.get_overview(false).await {
         Ok(status) => Ok((status, None)),
         Err(failure) if failure.is_unanswered() && failure.exit() != Exit::NoAgent => {
             run.client.set_limit(all);
-            let own = run.client.get_status(true).await;
+            let own = run.client.get_overview(true).await;
             match own {
                 Ok(own) => Ok((own, Some(failure))),
                 Err(_) => Err(failure),

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use muster_view::state::{
     AgentState, ApplyResult, BackupCondition, CertificateState, CopyState, EndpointState, FenceResult,
     FileState, HookState, IngressState, InstanceState, NodeState, PlanAction, PlugState, RouteState,
-    RunState, ServiceState, VolumeSetState,
+    RunState, ServiceState, SiteState, VolumeSetState,
 };
 
 use super::Paint;
@@ -104,6 +104,18 @@ impl Painted for EndpointState {
             Self::Starting | Self::Unhealthy | Self::Leaving | Self::NotServing | Self::Unknown(_) => {
                 Paint::Warn
             }
+        }
+    }
+}
+
+impl Painted for SiteState {
+    fn paint(&self) -> Paint {
+        match self {
+            Self::Serving => Paint::Good,
+            Self::Degraded | Self::Starting | Self::Undetermined => Paint::Warn,
+            Self::Down => Paint::Bad,
+            Self::Stopped => Paint::Dim,
+            Self::Unknown(_) => Paint::Plain,
         }
     }
 }

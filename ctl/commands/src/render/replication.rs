@@ -8,8 +8,8 @@ use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table};
 use crate::time_format;
 
-/// Adds the summary to the head of `service show`.
-pub fn add_summary(head: &mut Table, replication: &Replication) {
+/// Adds the summary to the head of `service show`. `database` is the service's only declared one.
+pub fn add_summary(head: &mut Table, replication: &Replication, database: Option<&str>) {
     let Replication { timeline, confirmed_by, declared_confirmed_by: declared, .. } = replication;
     let primary = match (&replication.primary, &replication.switchover_to) {
         (Some(node), Some(to)) => {
@@ -24,7 +24,7 @@ pub fn add_summary(head: &mut Table, replication: &Replication) {
         (None, _) => Cell::painted("none", Paint::Bad),
     };
     head.row(["primary".into(), primary]);
-    add_uris(head, replication);
+    add_uris(head, replication, database);
     if replication.state == ReplicationState::Serving {
         let rule = match confirmed_by {
             0 => "not confirmed by a standby".to_owned(),
@@ -95,11 +95,15 @@ pub fn details(replication: &Replication, screen: &Screen) -> String {
 }
 
 /// Adds the URIs that have one address, and that every driver therefore accepts.
-fn add_uris(head: &mut Table, replication: &Replication) {
+fn add_uris(head: &mut Table, replication: &Replication, database: Option<&str>) {
     let uris = [(&replication.local_uri, "on a node"), (&replication.vip_uri, "virtual IP; set timeouts")];
     let mut label = "connect";
     for (uri, path) in uris {
         if let Some(uri) = uri {
+            let uri = match database.zip(uri.rsplit_once('/')) {
+                Some((database, (server, _placeholder))) => format!("{server}/{database}"),
+                None => uri.clone(),
+            };
             head.row([std::mem::take(&mut label).into(), format!("{uri} (any driver, {path})").into()]);
         }
     }

@@ -241,7 +241,10 @@ impl View for ServiceDetail {
             head.row(["reason".into(), reason.as_str().into()]);
         }
         if let Some(replicas) = service.replication.as_ref().filter(|_| service.wanted > 0) {
-            replication::add_summary(&mut head, replicas);
+            replication::add_summary(&mut head, replicas, self.only_database.as_deref());
+            if let Some(address) = &self.local_address {
+                head.row(["connect".into(), format!("{address} (on a node)").into()]);
+            }
         }
         let counts =
             format!("{} desired, {} running, {} healthy", service.wanted, service.running, service.healthy);

@@ -1,6 +1,7 @@
 //! Cluster status as text.
 
 mod health;
+mod sites;
 
 use muster_view::node::Node;
 use muster_view::service::Service;
@@ -15,10 +16,12 @@ use crate::output::{Paint, Screen, View, table};
 const LISTED: usize = 12;
 /// The maximum number of problems that a status lists; `check` lists all.
 const PROBLEMS_LISTED: usize = 10;
+/// The same for the consequences of one problem.
+const CONSEQUENCES_LISTED: usize = 6;
 
 /// The compact form of the status, in which healthy objects are summarised.
 pub fn brief(status: &Status, screen: &Screen) -> String {
-    let mut text = format!("{}{}", headline(status, screen), remarks(status, screen));
+    let mut text = [sites::table(status, screen), headline(status, screen), remarks(status, screen)].concat();
     let (fine, other): (Vec<&Node>, Vec<&Node>) = status.nodes.iter().partition(|node| node::is_fine(node));
     if !other.is_empty() {
         let other: Vec<Node> = other.into_iter().cloned().collect();
@@ -35,11 +38,10 @@ pub fn brief(status: &Status, screen: &Screen) -> String {
     text
 }
 
-/// The services in their desired state, and the others. A generated job is listed only while it runs, because its faults
-/// appear as problems of the backups.
+/// The services in their desired state, and the others. Generated jobs are left out, because their faults appear as
+/// problems of the backups and the rollouts.
 fn by_desired_state(status: &Status) -> (Vec<&Service>, Vec<&Service>) {
-    let is_listed = |it: &&Service| it.generated_for.is_none() || it.state == ServiceState::Running;
-    status.services.iter().filter(is_listed).partition(|it| it.is_in_desired_state())
+    status.declared_services().partition(|it| it.is_in_desired_state())
 }
 
 fn headline(status: &Status, screen: &Screen) -> String {
@@ -76,10 +78,10 @@ fn remarks(status: &Status, screen: &Screen) -> String {
         let note = format!("this is the local state of {by}; it may be out of date");
         text.push_str(&format!("{}\n", Paint::Warn.on(&note, screen)));
     }
-    let findings = muster_view::health::distinct(&status.cluster.health);
+    let findings = muster_view::health::grouped(&status.cluster.health);
     let (listed, more) = findings.split_at(findings.len().min(PROBLEMS_LISTED));
     if !listed.is_empty() {
-        text.push_str(&format!("\n{}", health::table(listed, screen)));
+        text.push_str(&format!("\n{}", health::table(listed, CONSEQUENCES_LISTED, screen)));
     }
     if !more.is_empty() {
         text.push_str(&format!("{} more; 'musterctl check' lists all problems\n", more.len()));
@@ -124,7 +126,8 @@ impl View for Status {
     fn table(&self, screen: &Screen) -> String {
         let nodes = node::table(&self.nodes, self.leader(), screen);
         format!(
-            "{}{}\n{nodes}\n{}",
+            "{}{}{}\n{nodes}\n{}",
+            sites::table(self, screen),
             headline(self, screen),
             remarks(self, screen),
             services_text(self, screen)

@@ -47,8 +47,8 @@ fn restricted(context: &Context<'_>) -> Markup {
         @for problem in problems { p.callout { (widget::tone_icon(Tone::Warn)) span { (problem.message) } } }
         .card {
             p.notice data-notice="forbidden" {
-                b { (widget::icon("lock", "")) "The details of backup files require the admin role" }
-                "A failed or overdue scheduled backup is shown to every role."
+                b { (widget::icon("lock", "")) "The details of snapshots require the admin role" }
+                "A failed or overdue scheduled snapshot is shown to every role."
             }
             (widget::command("musterctl snapshot status"))
         }
@@ -57,15 +57,15 @@ fn restricted(context: &Context<'_>) -> Markup {
 
 fn details(context: &Context<'_>, status: &BackupStatus) -> Markup {
     let (tone, meaning) = match status.state {
-        BackupState::Ok => (Tone::Ok, "Scheduled backups succeed."),
+        BackupState::Ok => (Tone::Ok, "Scheduled snapshots succeed."),
         BackupState::Pending => (Tone::Info, "The schedule has no result yet."),
-        BackupState::Manual => (Tone::Info, "There is no schedule; backups are made manually."),
-        BackupState::None => (Tone::Warn, "There is no backup and no schedule."),
+        BackupState::Manual => (Tone::Info, "There is no schedule; snapshots are saved manually."),
+        BackupState::None => (Tone::Plain, "There is no snapshot and no schedule."),
         BackupState::Held => {
-            (Tone::Warn, "Scheduled backups are suspended until the disaster recovery is finished.")
+            (Tone::Warn, "Scheduled snapshots are suspended until the disaster recovery is finished.")
         }
-        BackupState::Failing => (Tone::Bad, "The latest scheduled backup failed."),
-        BackupState::Stale => (Tone::Bad, "The last good backup is too old."),
+        BackupState::Failing => (Tone::Bad, "The latest scheduled snapshot failed."),
+        BackupState::Stale => (Tone::Bad, "The last good snapshot is too old."),
         BackupState::Unknown(_) => (Tone::Warn, "This version of the dashboard does not know this state."),
     };
     let summary = html! {
@@ -76,19 +76,19 @@ fn details(context: &Context<'_>, status: &BackupStatus) -> Markup {
                     span { (text::time(&failure.time, context.now_ms)) " UTC on " (failure.node) ": " (failure.message) }
                 }))
             }
-            @if status.next.is_some() { (property("Next backup", &html! { (text::due(status.next_ms, status.now_ms)) })) }
+            @if status.next.is_some() { (property("Next snapshot", &html! { (text::due(status.next_ms, status.now_ms)) })) }
         }
         (widget::command("musterctl snapshot status"))
     };
     let last = match &status.last_good {
         Some(backup) => last_good(context, backup, status.age_ms),
-        None => widget::empty("No backup", "Create one with 'musterctl snapshot save'."),
+        None => widget::empty("No snapshot", "Create one with 'musterctl snapshot save'."),
     };
     let none = || widget::empty("No schedule", "Set one with 'musterctl snapshot schedule'.");
     html! {
-        (card("backups", "Backup files", "the cluster's state, without the data of services", &html! {}, &summary))
+        (card("backups", "Snapshots", "the cluster's state, without the data of services", &html! {}, &summary))
         .split data-key="details" {
-            (card("last-backup", "Last good backup", "", &html! {}, &last))
+            (card("last-backup", "Last good snapshot", "", &html! {}, &last))
             (card("schedule", "Schedule", "", &html! {}, &status.schedule.as_ref().map_or_else(none, schedule)))
         }
     }
@@ -113,7 +113,7 @@ fn schedule(schedule: &BackupSchedule) -> Markup {
             (property("Interval", &html! { (text::duration(schedule.every_ms)) }))
             @if let Some(directory) = &schedule.directory {
                 (property("Directory", &html! { (directory) " on the leader's host" }))
-                (property("Backups kept", &html! { (number(schedule.keep)) }))
+                (property("Snapshots kept", &html! { (number(schedule.keep)) }))
             }
             // The arguments may contain credentials.
             @if let Some(program) = schedule.command.first() { (property("Program", &html! { (program) })) }

@@ -68,10 +68,14 @@ fn repository(context: &Context<'_>, repository: Option<&BackupRepository>) -> M
 fn condition(service: &ServiceBackup) -> (Tone, &str) {
     let tone = match service.condition {
         BackupCondition::Failing | BackupCondition::Stale | BackupCondition::Gap => Tone::Bad,
-        BackupCondition::Untested | BackupCondition::Uncovered | BackupCondition::Unknown(_) => Tone::Warn,
+        BackupCondition::Untested | BackupCondition::Unknown(_) => Tone::Warn,
         BackupCondition::Pending => Tone::Info,
         BackupCondition::Ok => Tone::Ok,
-        BackupCondition::Disabled | BackupCondition::External | BackupCondition::Closed => Tone::Plain,
+        // For `check`, too, data without a backup is only advice.
+        BackupCondition::Uncovered
+        | BackupCondition::Disabled
+        | BackupCondition::External
+        | BackupCondition::Closed => Tone::Plain,
     };
     (tone, service.condition.as_str())
 }

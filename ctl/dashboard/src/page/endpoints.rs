@@ -28,6 +28,8 @@ pub fn card(context: &Context<'_>, service: &Service, endpoints: Loaded<'_, [End
         @match endpoints {
             Err(error) => { (widget::error(error)) },
             Ok([]) => { (widget::empty("No endpoints", "The service has no instances.")) },
+            // The card of the replication lists the instances of a database.
+            Ok(all) if service.replication.is_some() && all.iter().all(|endpoint| endpoint.ready) => {},
             Ok(all) => { (table(context, all)) },
         }
         (widget::command(&format!("musterctl service endpoints {} --all", service.name)))

@@ -1,7 +1,9 @@
 //! The tabs of a job on the service page: its history, and the output of one run.
 
 use maud::{Markup, html};
+use muster_core::id::ServiceName;
 use muster_core::problem::kind;
+use muster_core::spec::release::job_name;
 use muster_view::health::Finding;
 use muster_view::job::{JobAttempt, JobHistory, JobHistoryEntry, JobRun, JobStatus};
 use muster_view::service::Service;
@@ -22,8 +24,19 @@ pub(super) fn log_href(job: &str, run: u64) -> String {
     Page::Service(job.to_owned(), Tab::Logs).with("run", &run.to_string()).href()
 }
 
-pub(super) fn schedule(status: &JobStatus) -> Markup {
-    html! { @if let Some(text) = status.schedule_text() { code { (text) } } @else { span.dim { "on request" } } }
+pub(super) fn schedule(service: &Service, status: &JobStatus) -> Markup {
+    html! {
+        @if let Some(text) = status.schedule_text() { code { (text) } }
+        @else if is_release_job(service) { span.dim { "for each new version" } }
+        @else if service.generated_for.is_some() { span.dim { "automatic, when due" } }
+        @else { span.dim { "on request" } }
+    }
+}
+
+/// The cluster runs such a job only for a new version.
+fn is_release_job(job: &Service) -> bool {
+    let owner = job.generated_for.as_deref().and_then(|name| ServiceName::new(name).ok());
+    owner.is_some_and(|owner| job_name(&owner).as_str() == job.name)
 }
 
 pub(super) fn next_tick(context: &Context<'_>, status: &JobStatus) -> Markup {
@@ -47,7 +60,7 @@ pub(super) fn stalled<'a>(context: &Context<'a>, name: &str) -> Option<&'a Findi
 pub(super) fn actions(context: &Context<'_>, service: &Service, status: &JobStatus, class: &str) -> Markup {
     html! {
         @if let Some(run) = &status.current { (cancel(context, &service.name, run, class)) " " }
-        @if service.state != ServiceState::Stopped {
+        @if service.state != ServiceState::Stopped && !is_release_job(service) {
             (widget::action(context, Action::Run, &service.name, "Run", if class.is_empty() { "primary" } else { class }))
         }
     }

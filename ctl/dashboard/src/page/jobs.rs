@@ -51,7 +51,7 @@ fn row(context: &Context<'_>, service: &Service, status: &JobStatus) -> Markup {
                     (widget::pill((Tone::Warn, "not completing"))) p.reason { (finding.message) }
                 } @else { (widget::pill(state::job(service))) (services::reason(service)) }
             }
-            td.wide { (job::schedule(status)) }
+            td.wide { (job::schedule(service, status)) }
             td.wide title=[status.next_tick.as_deref()] { (job::next_tick(context, status)) }
             td { @if let Some(run) = &status.last { (last(run)) } @else { span.dim { "–" } } }
             td.r.wide { (status.last.as_ref().and_then(|run| run.duration_ms).map(duration).unwrap_or_default()) }

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use muster_view::event::Event;
 use muster_view::node::{Node, NodeProbe};
+use muster_view::size;
 
 use super::{events, nodes, service, usage, volumes};
 use crate::route::{Action, Page};
@@ -100,7 +101,7 @@ fn probes_card(name: &str, probes: &[NodeProbe]) -> Markup {
 }
 
 fn tiles(context: &Context<'_>, node: &Node) -> Markup {
-    let (used, total, lease) = (node.used, node.capacity, node.lease);
+    let lease = node.lease;
     let tone = if node.lease_was_short() { Tone::Warn } else { Tone::Ok };
     let headroom = html! {
         @if let Some(headroom) = lease.headroom_ms {
@@ -117,16 +118,23 @@ fn tiles(context: &Context<'_>, node: &Node) -> Markup {
         @else if node.cordoned { "closed to new instances" }
         @else { "placed on this node" }
     };
-    let share = |label: &str, used: u32, total: u32, amount: String| {
-        let percent = (u64::from(used) * 100).checked_div(total.into()).unwrap_or(0);
-        tile(label, &html! { (percent) small { " %" } (chart::meter(used, total, "")) }, &html! { (amount) })
-    };
     html! {
+        (size_tile("Used memory", node.space.map(|space| (space.memory_used_bytes, space.memory_total_bytes))))
+        (size_tile("Free disk space", node.space.map(|space| (space.disk_free_bytes, space.disk_total_bytes))))
         (tile("Instances", &html! { (number(node.instances)) }, &drain))
         (tile("Lease headroom", &headroom, &least))
-        (share("Reserved CPU", used.cpu_millis, total.cpu_millis, text::cpu(used.cpu_millis, total.cpu_millis)))
-        (share("Reserved memory", used.memory_mib, total.memory_mib, text::memory(used.memory_mib, total.memory_mib)))
     }
+}
+
+/// A part of a total, in bytes.
+fn size_tile(label: &str, sizes: Option<(u64, u64)>) -> Markup {
+    let Some((part, total)) = sizes else { return tile(label, &html! { "–" }, &html! { "not reported" }) };
+    let percent = part.saturating_mul(100).checked_div(total).unwrap_or(0);
+    tile(
+        label,
+        &html! { (size::with_tenths(part)) },
+        &html! { (percent) " % of " (size::with_tenths(total)) },
+    )
 }
 
 fn details(context: &Context<'_>, node: &Node) -> Markup {
@@ -140,6 +148,7 @@ fn details(context: &Context<'_>, node: &Node) -> Markup {
     let texts = [
         ("Addresses", Some(node.addresses.join(", "))),
         ("Service address", Some(node.service_addresses.join(", ")).filter(|text| !text.is_empty())),
+        ("Reserved", Some(nodes::reserved(node))),
         ("Agent", Some(format!("{}, version {}", node.agent, node.version))),
         ("Guard version", node.guard_version.clone()),
         ("Lease enforcement", node.enforcement.clone()),

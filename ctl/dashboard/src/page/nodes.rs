@@ -2,7 +2,9 @@
 
 use maud::{Markup, html};
 use muster_view::node::Node;
+use muster_view::size;
 use muster_view::state::{AgentState, NodeState};
+use muster_view::usage::HostUsage;
 
 use crate::list::{self, Filter};
 use crate::route::{Action, Page};
@@ -23,7 +25,7 @@ pub fn render(context: &Context<'_>) -> Markup {
     let (shown, pager) = list::paginate(context.route, &matching);
     let head = html! {
         th { "Name" } th { "State" } th { "Role" } th.wide { "Zone" } th.r.wide { "Instances" }
-        th.r.wide { "Lease headroom" } th.wide { "Reserved CPU" } th.wide { "Reserved memory" }
+        th.r.wide { "Lease left" } th.wide { "Used memory" } th.wide { "Disk" } th.wide { "Reserved" }
     };
     let rows = html! { @for node in shown { (row(context, node)) } };
     let tools = html! {
@@ -46,7 +48,6 @@ pub fn render(context: &Context<'_>) -> Markup {
 }
 
 fn row(context: &Context<'_>, node: &Node) -> Markup {
-    let (used, total) = (node.used, node.capacity);
     html! {
         tr data-key=(node.name) data-node=(node.name) data-state=(node.state) {
             td { b { (widget::node_link(&node.name)) } }
@@ -55,10 +56,35 @@ fn row(context: &Context<'_>, node: &Node) -> Markup {
             td.wide { (state::zone(node).unwrap_or("–")) }
             td.r.wide { (number(node.instances)) }
             td.r.wide { @if let Some(headroom) = node.lease.headroom_ms { (number(headroom)) " ms" } @else { "–" } }
-            td.wide { (chart::meter(used.cpu_millis, total.cpu_millis, &text::cpu(used.cpu_millis, total.cpu_millis))) }
-            td.wide { (chart::meter(used.memory_mib, total.memory_mib, &text::memory(used.memory_mib, total.memory_mib))) }
+            td.wide { @if let Some(space) = &node.space { (memory_meter(space)) } @else { "–" } }
+            td.wide { @if let Some(space) = &node.space { (disk_meter(space)) } @else { "–" } }
+            td.dim.wrap.wide { (reserved(node)) }
         }
     }
+}
+
+pub(super) fn memory_meter(space: &HostUsage) -> Markup {
+    let label = format!(
+        "{} of {}",
+        size::with_tenths(space.memory_used_bytes),
+        size::with_tenths(space.memory_total_bytes)
+    );
+    chart::size_meter(space.memory_used_bytes, space.memory_total_bytes, &label)
+}
+
+pub(super) fn disk_meter(space: &HostUsage) -> Markup {
+    let used = space.disk_total_bytes.saturating_sub(space.disk_free_bytes);
+    chart::size_meter(
+        used,
+        space.disk_total_bytes,
+        &format!("{} disk free", size::with_tenths(space.disk_free_bytes)),
+    )
+}
+
+/// The resources that the node's instances have requested.
+pub(super) fn reserved(node: &Node) -> String {
+    let cpu = text::cpu(node.used.cpu_millis, node.capacity.cpu_millis);
+    format!("{cpu}, {}", text::memory(node.used.memory_mib, node.capacity.memory_mib))
 }
 
 /// Sorts nodes by severity, and otherwise keeps their order.

@@ -1,4 +1,4 @@
-//! The overview: an outage, problems, the latest failover, key figures, nodes, risks, services and events.
+//! The overview: the sites, an outage, problems, the latest failover, key figures, nodes, risks, services and events.
 
 mod problems;
 
@@ -9,7 +9,7 @@ use muster_view::recoveries::RecoveryList;
 use muster_view::state::NodeState;
 use muster_view::status::{Quorum, Status};
 
-use super::{events, failover, services, zones};
+use super::{events, failover, services, sites, zones};
 use crate::route::Page;
 use crate::state::{self, Tone};
 use crate::text::{self, number};
@@ -43,8 +43,9 @@ pub fn render(context: &Context<'_>, history: History<'_>) -> Markup {
     };
     let all_events = html! { a.more href=(Page::Events.href()) { "All events" } };
     // Problems precede a successful failover, whose card is green. Advice alone does not push the nodes down the page.
-    let is_urgent = problems::listed(status).into_iter().any(needs_attention);
+    let is_urgent = problems::listed(status).iter().any(|group| needs_attention(group.finding));
     let content = html! {
+        (sites::card(context))
         (problems::outage(context))
         @if !history.is_current {
             p.callout data-key="outdated" {

@@ -21,7 +21,7 @@ pub(super) fn card(context: &Context<'_>, service: &Service, instances: &[&Insta
     let index = id.split_once('/').map(|(_, index)| index).unwrap_or_default();
     let fragment = Page::Placement(service.name.clone()).with("index", index);
     let subtitle =
-        if instances.len() > 1 { format!("{id}; select another under Instances") } else { id.to_owned() };
+        if instances.len() > 1 { format!("{id}; select another instance above") } else { id.to_owned() };
     widget::card("placement", "Placement", &subtitle, &html! {}, &widget::include(&fragment))
 }
 

@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use muster_view::replication::{MajorUpgrade, Replica, Replication};
 use muster_view::state::{ReplicaRole, ReplicaState, ReplicationState};
 
+use crate::route::{Page, Tab};
 use crate::state::Tone;
 use crate::text::{self, number};
 use crate::widget::{self, pill, property};
@@ -81,6 +82,8 @@ fn row(replica: &Replica) -> Markup {
     let lsn = position.and_then(|position| position.lsn.clone());
     let lag =
         replica.lag_text(replica.lag.map(|lag| if lsn.is_some() { text::bytes(lag) } else { number(lag) }));
+    let service = replica.instance.split('/').next().unwrap_or_default();
+    let selection = Page::Service(service.to_owned(), Tab::Summary).with("instance", &replica.instance);
     let pending = &replica.pending_restart;
     let details = [
         replica.stale.then(|| "its agent is not responding, so this report may be out of date".to_owned()),
@@ -94,7 +97,7 @@ fn row(replica: &Replica) -> Markup {
     ];
     html! {
         tr data-key=(replica.instance) data-replica=(replica.instance) data-role=(replica.role) {
-            td { b { (replica.instance) } }
+            td { b { a href=(selection.href()) { (replica.instance) } } }
             td { @if replica.role == ReplicaRole::Primary { b { "primary" } } @else { (replica.role_text()) } }
             td { (widget::path(replica.node.as_deref(), None)) }
             td { (pill((tone, replica.state.as_str()))) }

@@ -93,7 +93,7 @@ pub fn fragment(status: &Status, loaded: Loaded<'_, (Cases, Vec<Simulation>)>) -
         groups.entry((Tone::Bad, Reverse([0; 4]), QUORUM_LOST.to_owned())).or_default().push(loss);
     }
     for (loss, result) in cases.simulated.iter().zip(results) {
-        let (tone, verdict) = result.verdict();
+        let (tone, verdict) = result.verdict(status);
         let impact = if result.quorum_lost { [0; 4] } else { result.impact() };
         groups.entry((tone, Reverse(impact), verdict)).or_default().push(loss);
     }

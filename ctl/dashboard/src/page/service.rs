@@ -14,8 +14,8 @@ use muster_view::state::{InstanceState, RolloutState, ServiceState};
 
 use super::versions::{self, Version};
 use super::{
-    autoscaling, data_backups, endpoints, events, failover, job, placement, recoveries, replication,
-    services, tasks, usage, volumes,
+    autoscaling, data_backups, endpoints, events, failover, history, job, placement, recoveries, replication,
+    services, sites, tasks, usage, volumes,
 };
 use crate::route::{Action, Page, Tab, encode};
 use crate::state::{self, Tone};
@@ -148,7 +148,7 @@ fn summary(
             a.more href=(Page::Recoveries.with("service", &service.name).href()) { "All " (number(own.len())) }
         }
     };
-    let history = html! {
+    let past = html! {
         @match list {
             Err(error) => { (widget::error(error)) },
             Ok(list) if own.is_empty() => { (recoveries::none(list)) },
@@ -156,13 +156,19 @@ fn summary(
         }
     };
     let instances = by_severity(service.instances.iter());
+    // The card of the replication lists the instances of a database. A second list helps only to find a fault.
+    let is_uneventful =
+        |instance: &&Instance| instance.state == InstanceState::Running && instance.restarts == 0;
+    let repeats_replicas = service.replication.is_some() && instances.iter().all(is_uneventful);
     html! {
+        (sites::introduction(context, service, spec))
+        (history::card(&service.name))
         dl.stats.card data-section="tiles" { (placement_tiles(service)) (recovery_tiles(&own, list.is_ok())) }
         (failure_output(context, service))
         (rollout(service))
         @if let Some(status) = &service.replication { (replication::card(status)) }
         @if let Some(status) = &service.autoscaling { (autoscaling::card(context, &service.name, status)) }
-        (instances_card(context, &instances, true))
+        @if !repeats_replicas { (instances_card(context, &instances, true)) }
         (volumes::of_service(context, &service.name))
         (data_backups::of_service(context, backups))
         (usage::card("service", &service.name))
@@ -172,7 +178,7 @@ fn summary(
             (failover::phases(context, last, &html! { a.more href=(failover::href(last)) { "Open the recovery" } }))
         }
         .split data-key="history" {
-            (card("recoveries", "Recoveries", "the dashed line is the target", &all, &history))
+            (card("recoveries", "Recoveries", "the dashed line is the target", &all, &past))
             (placement::card(context, service, &instances))
         }
     }

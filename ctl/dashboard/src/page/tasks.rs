@@ -22,7 +22,9 @@ fn row(task: &TaskSpec) -> Markup {
             td { b { (task.name) } }
             td { (task.driver.name()) @if task.only_primary { span.dim { ", only on the primary" } } }
             td.wrap {
-                @if let Some(health) = &task.health { (check(&health.check)) } @else { span.dim { "none configured" } }
+                @if let Some(health) = &task.health { (check(&health.check)) }
+                @else if task.is_replicated() { span.dim { "built in; see the replication state" } }
+                @else { span.dim { "none configured" } }
             }
             td.dim.wrap.wide { @if let Some(health) = &task.health { (timing(health)) } }
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use muster_view::plan::{Item, Plan};
 use muster_view::state::PlanAction;
+use muster_view::status::Status;
 
 use crate::list::{self, Filter};
 use crate::route::{Page, Route};
@@ -78,22 +79,31 @@ impl Simulation {
     }
 
     /// The severity, and a sentence that describes it.
-    pub(super) fn verdict(&self) -> (Tone, String) {
-        // An instance that is kept on a lost node does not run.
-        let (unplaced, kept) = (self.instances(&PlanAction::Unplaced), self.instances(&PlanAction::Keep));
+    pub(super) fn verdict(&self, status: &Status) -> (Tone, String) {
+        let unplaced = self.instances(&PlanAction::Unplaced);
+        // An instance that is kept on a lost node does not run. If a database or a pinned service could not do without it, the
+        // simulation would call it `unplaced`.
+        let mut stranded = self.instances(&PlanAction::Keep);
+        stranded.retain(|instance| {
+            let name = instance.split('/').next().unwrap_or_default();
+            !status
+                .services
+                .iter()
+                .any(|service| service.name == name && (service.pinned || service.replication.is_some()))
+        });
         let failovers = self.plan.items.iter().filter(|item| item.action == PlanAction::Failover);
         let databases: Vec<&str> = failovers.filter_map(|item| item.service.as_deref()).collect();
         if self.quorum_lost {
             (Tone::Bad, QUORUM_LOST.to_owned())
         } else if !unplaced.is_empty() {
             (Tone::Warn, format!("Cannot be recovered: {}.", text::names(&unplaced, 3)))
-        } else if !databases.is_empty() {
-            let names = text::names(&databases, 3);
-            (Tone::Warn, format!("The primary of {names} would be lost; writes wait for a promotion."))
-        } else if !kept.is_empty() {
-            (Tone::Warn, format!("Unavailable until the node returns: {}.", text::names(&kept, 3)))
+        } else if !stranded.is_empty() {
+            (Tone::Warn, format!("Unavailable until the node returns: {}.", text::names(&stranded, 3)))
         } else if self.plan.incomplete.is_some() {
             (Tone::Info, "The simulation reached a limit, so its result is incomplete.".to_owned())
+        } else if !databases.is_empty() {
+            let names = text::names(&databases, 3);
+            (Tone::Ok, format!("The quorum holds; a standby becomes the primary of {names}."))
         } else if self.plan.items.is_empty() {
             (Tone::Ok, "The quorum holds; no instance is affected.".to_owned())
         } else {
@@ -186,12 +196,13 @@ fn tone(item: &Item) -> Tone {
 }
 
 /// Renders the result of a simulation.
-pub fn fragment(loss: &Loss, simulation: Loaded<'_, Simulation>) -> Markup {
-    html! { (simulation.map_or_else(widget::error, result)) (widget::command(&loss.command())) }
+pub fn fragment(status: &Status, loss: &Loss, simulation: Loaded<'_, Simulation>) -> Markup {
+    html! { (simulation.map_or_else(widget::error, |simulation| result(status, simulation))) (widget::command(&loss.command())) }
 }
 
-fn result(simulation: &Simulation) -> Markup {
-    let ((severity, verdict), plan) = (simulation.verdict(), &simulation.plan);
+fn result(status: &Status, simulation: &Simulation) -> Markup {
+    let (severity, verdict) = simulation.verdict(status);
+    let plan = &simulation.plan;
     let mut items: Vec<&Item> = plan.items.iter().collect();
     items.sort_by_key(|item| tone(item));
     let head = html! { th { "Instance" } th { "Action" } th { "Node" } th { "Reason" } };

@@ -11,7 +11,7 @@ use muster_view::state::{InstanceState, NodeState};
 use super::nodes;
 use crate::route::Page;
 use crate::state::{self, Tone};
-use crate::text::{self, number, plural};
+use crate::text::{number, plural};
 use crate::{Context, chart, widget};
 
 /// The number of zones on the overview.
@@ -68,7 +68,13 @@ pub fn card(context: &Context<'_>, recoveries: &RecoveryList) -> Markup {
         @if hidden > 0 { footer { a.link href=(Page::Nodes.href()) { (plural(hidden, "more zone")) } } }
     };
     let key = html! { span.key { (widget::icon("lock", "")) "exclusive" } };
-    widget::card("zones", "Nodes by zone", "recent lease headroom, and reserved memory", &key, &content)
+    widget::card(
+        "zones",
+        "Nodes by zone",
+        "recent lease headroom, used memory and free disk space",
+        &key,
+        &content,
+    )
 }
 
 /// Finds the instances of the shown nodes in one pass. A lost node also shows the instances that it lost.
@@ -108,7 +114,6 @@ fn chips<'a>(
 fn node_card(context: &Context<'_>, node: &Node, chips: &[Chip<'_>]) -> Markup {
     let (tone, label) = state::node(node);
     let line = if tone == Tone::Info { Tone::Ok } else { tone };
-    let (used, total) = (node.used.memory_mib, node.capacity.memory_mib);
     html! {
         article class={ "node tone-" (tone.class()) } data-key=(node.name) data-node=(node.name) data-state=(node.state) {
             header {
@@ -128,7 +133,7 @@ fn node_card(context: &Context<'_>, node: &Node, chips: &[Chip<'_>]) -> Markup {
                 }
             }
             .foot {
-                @if node.session.is_some() && total > 0 { (chart::meter(used, total, &text::memory(used, total))) }
+                @if let Some(space) = &node.space { .meters { (nodes::memory_meter(space)) (nodes::disk_meter(space)) } }
                 (nodes::demo_button(context, node, "small"))
             }
         }

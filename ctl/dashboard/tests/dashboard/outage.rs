@@ -60,8 +60,11 @@ fn the_overview_leads_with_the_worst_finding_and_lists_all() {
         let html = render(&cluster, "/", true);
         assert_eq!(first_card(&cluster), heading.map_or("problems", |_| "outage"), "{name}");
         assert!(heading.is_none_or(|text| html.contains(&format!("<h2>{text}</h2>"))), "{name}: {html}");
-        assert_eq!(html.matches("data-severity=").count(), cluster.status.cluster.health.len(), "{name}");
-        for path in cluster.status.cluster.health.iter().filter_map(|finding| finding.runbook.as_deref()) {
+        let (effects, causes): (Vec<_>, Vec<_>) =
+            cluster.status.cluster.health.iter().partition(|finding| finding.caused_by.is_some());
+        assert_eq!(html.matches("data-severity=").count(), causes.len(), "{name}");
+        assert_eq!(html.matches("data-effect=").count(), effects.len(), "{name}");
+        for path in causes.iter().filter_map(|finding| finding.runbook.as_deref()) {
             assert!(html.contains(&format!("href=\"/assets/{path}\"")), "{name}: {html}");
             assert!(assets::runbooks().any(|asset| asset.name == path), "{path}");
         }
@@ -141,7 +144,7 @@ fn a_database_shows_its_primary_its_promotion_and_a_standby_that_is_down() {
 }
 
 #[test]
-fn the_host_of_a_primary_is_a_greater_risk_than_that_of_a_standby() {
+fn a_failure_that_a_database_survives_is_no_warning() {
     let case = |(node, action): (&str, &str)| {
         let item = pb::PlanItem {
             service: "db".to_owned(),
@@ -155,10 +158,18 @@ fn the_host_of_a_primary_is_a_greater_risk_than_that_of_a_standby() {
     let (simulated, results) =
         [("n1", "stop"), ("n2", "keep"), ("n3", "failover")].map(case).into_iter().unzip();
     let loaded = (risks::Cases { simulated, ..Default::default() }, results);
-    let html = finish(risks::fragment(&recovered(|_| {}).status, Ok(&loaded)));
+    let with_replication = |replication| {
+        let db = pb::ServiceStatus { replication, ..service("db", "running") };
+        finish(risks::fragment(&recovered(|status| status.services = vec![db]).status, Ok(&loaded)))
+    };
+
+    let html = with_replication(Some(pb::ReplicationStatus::default()));
     let rows: Vec<&str> = html.split("data-verdict=").skip(1).collect();
-    assert!(rows[0].starts_with("\"warn\"") && rows[0].contains("The primary of db would be lost"), "{html}");
-    assert!(rows[1].contains(">n2<") && rows[2].starts_with("\"ok\""), "{html}");
+    assert!(rows.iter().all(|row| row.starts_with("\"ok\"")), "{html}");
+    assert!(rows[0].contains("a standby becomes the primary of db"), "{html}");
+
+    let held = with_replication(None);
+    assert!(held.contains("\"warn\"") && held.contains("Unavailable until the node returns: db/0"), "{held}");
 }
 
 #[test]

@@ -117,10 +117,13 @@ async fn fragment(context: &Context<'_>, source: &Source<'_>) -> String {
             context,
             slice(&source.usage(route.get("service"), route.get("node")).await),
         ),
+        Page::History(name) => {
+            page::history::fragment(context, name, loaded(&source.usage_history(name).await))
+        }
         Page::Risks => page::risks::fragment(context.status, loaded(&source.risks().await)),
         Page::Simulation => {
             let loss = Loss::of(route);
-            page::what_if::fragment(&loss, loaded(&source.simulation(&loss).await))
+            page::what_if::fragment(context.status, &loss, loaded(&source.simulation(&loss).await))
         }
         Page::Placement(name) => {
             let index = route.get("index").and_then(|index| index.parse().ok());

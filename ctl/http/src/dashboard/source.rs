@@ -10,6 +10,7 @@ use muster_commands::failure::Failure;
 use muster_commands::render::change;
 use muster_core::spec::file::ServiceFile;
 use muster_core::state::features;
+use muster_dashboard::page::history::UsageHistory;
 use muster_dashboard::page::risks::{self, Cases, LARGE_CLUSTER_NODES};
 use muster_dashboard::page::service::Spec;
 use muster_dashboard::page::usage::Sample;
@@ -53,6 +54,9 @@ const PLAN_COST_FACTOR: u32 = 3;
 /// The time between the two measurements from which CPU usage is computed.
 const USAGE_WINDOW: Duration = Duration::from_millis(500);
 
+/// The agents add a point to the history of a service's usage every 30 s.
+const HISTORY_MAX_AGE: Duration = Duration::from_secs(10);
+
 /// The results of recent reads.
 #[derive(Default)]
 pub(super) struct Caches {
@@ -62,6 +66,7 @@ pub(super) struct Caches {
     specs: Cache<Spec>,
     versions: Cache<Vec<Version>>,
     usage: Cache<Vec<Sample>>,
+    histories: Cache<UsageHistory>,
     probes: Cache<Vec<NodeProbe>>,
     backups: Cache<BackupStatus>,
     data_backups: Cache<DataBackups>,
@@ -180,10 +185,12 @@ impl Source<'_> {
     pub async fn versions(&self, name: &str) -> Shared<Vec<Version>> {
         let read = async {
             let kept = history::versions(&mut self.client(READ_LIMIT), name, self.is_stale()).await?;
-            let preceding = std::iter::once(None).chain(kept.iter().map(|(_, spec)| Some(spec)));
-            let versions = kept.iter().zip(preceding).map(|((revision, spec), before)| Version {
-                revision: *revision,
-                diff: before.map(|before| changes(before, spec).iter().flat_map(change::lines).collect()),
+            let preceding = std::iter::once(None).chain(kept.iter().map(|version| Some(&version.spec)));
+            let versions = kept.iter().zip(preceding).map(|(version, before)| Version {
+                revision: version.made,
+                applied: version.applied.clone(),
+                diff: before
+                    .map(|before| changes(before, &version.spec).iter().flat_map(change::lines).collect()),
             });
             let mut versions: Vec<Version> = versions.collect();
             versions.reverse();
@@ -211,6 +218,19 @@ impl Source<'_> {
         };
         let validity = Validity { max_age: READ_MAX_AGE, ..self.plan_validity() };
         self.caches.usage.get(format!("{service:?} {node:?}"), validity, read).await
+    }
+
+    /// The usage of a service in the last hour.
+    pub async fn usage_history(&self, service: &str) -> Shared<UsageHistory> {
+        let request =
+            pb::ListProcessesRequest { service: service.to_owned(), history: true, ..Default::default() };
+        let read = async {
+            let reply = self.client(READ_LIMIT).list_processes(request).await?;
+            Ok(UsageHistory { points: reply.history, missing_nodes: reply.unheard })
+        };
+        let min_age = self.plan_validity().min_age;
+        let validity = Validity { min_age, ..Validity::exact(0, HISTORY_MAX_AGE) };
+        self.caches.histories.get(service.to_owned(), validity, read).await
     }
 
     /// The recent probes of a node, failures first. A node that is not alive is not asked, so that its page does not wait.

@@ -22,13 +22,18 @@ impl Difference {
         let comparable = |node: &pb::NodeStatus| pb::NodeStatus {
             lease_headroom_ms: None,
             lease_least_ms: None,
+            usage: None,
             ..node.clone()
         };
         let same_node = |a: &pb::NodeStatus, b: &pb::NodeStatus| comparable(a) == comparable(b);
         let (nodes, removed_nodes) = compare(&old.nodes, &new.nodes, |node| &node.name, same_node);
         let (services, removed_services) =
             compare(&old.services, &new.services, |service| &service.name, PartialEq::eq);
-        let comparable = |status| pb::ClusterStatus { leader_contact_ms: None, ..cluster_only(status) };
+        let comparable = |status| {
+            let mut cluster = pb::ClusterStatus { leader_contact_ms: None, ..cluster_only(status) };
+            cluster.sites.iter_mut().for_each(|site| site.traffic = None);
+            cluster
+        };
         let cluster_changed = comparable(old) != comparable(new);
         Self { nodes, services, removed_nodes, removed_services, cluster_changed }
     }
@@ -89,6 +94,7 @@ fn cluster_only(status: &pb::ClusterStatus) -> pb::ClusterStatus {
         volume_sets: status.volume_sets.clone(),
         volume_pools: status.volume_pools.clone(),
         ingress: status.ingress.clone(),
+        sites: status.sites.clone(),
         next: String::new(),
         ..*status
     }

@@ -125,7 +125,7 @@ async fn attempt(
 ) -> Result<(Client, Reading), Failure> {
     let begin = Instant::now();
     client.set_limit(patience * LIMIT_FACTOR);
-    let status = client.get_status(local).await?;
+    let status = client.get_overview(local).await?;
     let (received, time_ms) = (Instant::now(), clock::wall_ms());
     let history = if known == Some(status.revision) {
         History::Unchanged

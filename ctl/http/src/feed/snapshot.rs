@@ -31,7 +31,7 @@ pub struct Snapshot {
     pub status: Status,
     /// The status as the agent sent it.
     pub wire: pb::ClusterStatus,
-    /// Increases by one when anything but the measurements of leases has changed.
+    /// Increases by one when anything but the measurements of leases, hosts and traffic has changed.
     pub version: u64,
     /// The time of the read, in milliseconds since the Unix epoch.
     pub time_ms: u64,

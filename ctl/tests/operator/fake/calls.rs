@@ -19,6 +19,7 @@ impl Service {
             processes,
             unheard: scene.unheard.clone(),
             usage: Vec::new(),
+            history: Vec::new(),
             probes: if service.is_empty() { probes() } else { Vec::new() },
         }))
     }

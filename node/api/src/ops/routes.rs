@@ -1,7 +1,7 @@
 //! Operations that list routes, renew and revoke their certificates, and configure the ingress.
 
 pub(super) mod checks;
-mod traffic;
+pub(super) mod traffic;
 
 use std::sync::Arc;
 

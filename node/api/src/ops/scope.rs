@@ -153,7 +153,9 @@ impl Operations {
         scope: &TokenScope,
         stale: bool,
     ) -> OpResult<v1::ClusterStatus> {
-        let page = |after| self.status_page(context, v1::GetStatusRequest { stale, paged: true, after });
+        let page = |after| {
+            self.status_page(context, v1::GetStatusRequest { stale, paged: true, after, overview: false })
+        };
         let first = page(String::new()).await?;
         let state = self.state();
         let is_included = |service: &v1::ServiceStatus| {

@@ -149,14 +149,9 @@ impl Operations {
             ),
         };
         let done = format!("service {name} {done}");
-        let is_removal = matches!(command, Command::RemoveService { .. });
-        let is_restart = matches!(command, Command::RestartService { .. });
-        let slots = is_restart.then(|| super::view::switchover_warnings(&self.state(), &name, None));
+        let warnings = warnings_for(&self.state(), &name, &command);
         let mut reply = self.act(context, id, command, done, format!("service {name} {nothing}")).await?;
-        reply.warnings.extend(slots.into_iter().flatten());
-        reply
-            .warnings
-            .extend(is_removal.then(|| super::volumes::kept_warning(&self.state(), &name)).flatten());
+        reply.warnings.extend(warnings);
         Ok(reply)
     }
 
@@ -489,6 +484,38 @@ fn pinning_warnings(state: &State, specs: &[ServiceSpec], spec: &ServiceSpec) ->
         format!("service {name} is no longer pinned, so its instances can be moved away from their data")
     });
     waits.chain(unpinned).collect()
+}
+
+/// The consequences of a restart or a removal that the operator may not expect.
+fn warnings_for(state: &State, name: &ServiceName, command: &Command) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if matches!(command, Command::RestartService { .. }) {
+        warnings.extend(super::view::switchover_warnings(state, name, None));
+    }
+    if matches!(command, Command::RemoveService { .. }) {
+        warnings.extend(kept_data_warning(state, name));
+        warnings.extend(super::volumes::kept_warning(state, name));
+    }
+    warnings
+}
+
+/// Says where the data of a database remains after its removal.
+fn kept_data_warning(state: &State, name: &ServiceName) -> Option<String> {
+    let task = state.services.get(name)?.spec.replicated_task()?;
+    let data = match task.driver.as_postgres() {
+        Some(postgres) => &postgres.data,
+        None => &task.role.as_ref()?.data,
+    };
+    let members = state.replica_sets.get(name)?.members.values();
+    let nodes: Vec<String> = members.filter_map(|member| Some(state.name_of(member.node?))).collect();
+    if nodes.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "the data of {name} is kept on {}; to delete it, remove {data} and {data}.muster there, and any separate \
+         directories for WAL, tablespaces and old data",
+        nodes.join(", ")
+    ))
 }
 
 #[cfg(test)]

@@ -56,7 +56,18 @@ impl Operations {
         request: v1::ListServicesRequest,
     ) -> OpResult<v1::ListServicesReply> {
         let kind = CallKind::Read { stale: request.stale };
-        self.on_leader(context, kind, request, |state, request| self.services_page(state, request)).await
+        let mut reply = self
+            .on_leader(context, kind, request, |state, request| self.services_page(state, request))
+            .await?;
+
+        // A scoped token must not learn the names of users.
+        if context.principal.scope().is_some() {
+            for service in &mut reply.services {
+                let kept = service.kept.iter_mut().flat_map(|version| &mut version.applied);
+                kept.chain(&mut service.applied).for_each(|applied| applied.author.clear());
+            }
+        }
+        Ok(reply)
     }
 
     /// Returns the status of Raft.
@@ -80,14 +91,26 @@ impl Operations {
         let contact = self.handles.raft.since_leader_contact();
         let leader_contact_ms = contact.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let (supplied, keyring) = (self.handles.supplied.clone(), self.handles.keyring.clone());
+        let is_overview = request.overview && request.after.is_empty();
+        let measured_state = Arc::clone(&state);
         let look = move || {
             live_status.supplied = supplied.of(&state, &keyring);
             live_status.warnings.extend(broken_invariants(&state));
             live_status.warnings.extend(misplaced(&state));
-            v1::ClusterStatus { leader_contact_ms, ..View::new(&state, &live_status).cluster(&page) }
+            let view = View::new(&state, &live_status);
+            let mut status = v1::ClusterStatus { leader_contact_ms, ..view.cluster(&page) };
+            if is_overview {
+                view.add_sites(&mut status);
+            }
+            status
         };
         // This fails only while the agent is stopping.
-        blocking::run(look).await.unwrap_or_default()
+        let mut status = blocking::run(look).await.unwrap_or_default();
+
+        if is_overview {
+            self.handles.add_measurements(&measured_state, &mut status).await;
+        }
+        status
     }
 
     async fn services_page(

@@ -10,12 +10,15 @@ use muster_core::id::ServiceName;
 use muster_core::spec::ServiceSpec;
 use muster_core::state::State;
 use muster_host::agent::LocalInstance;
-use muster_host::agent::usage::{self, HostTable, Metric, Resources};
+use muster_host::agent::usage::{self, HostSpace, HostTable, Metric, Resources};
 use muster_proto::v1;
 
 use super::{CallContext, OpResult, Operations};
 use crate::handles::Handles;
 use crate::ingress_status::ResponseCounts;
+
+/// The time limit for measuring the host's memory and disk space.
+const HOST_TIME: Duration = Duration::from_millis(500);
 
 impl Operations {
     pub(crate) async fn get_usage(
@@ -46,11 +49,28 @@ impl Handles {
         }
         // The host's clock, because it continues across a restart of the agent, as the counters do.
         let clock_us = clock::host_now().raw_ns / 1000;
-        let routes = if request.routes { self.route_usage() } else { Vec::new() };
-        v1::GetUsageReply { instances: join_all(measurements).await, clock_us, routes }
+        v1::GetUsageReply {
+            instances: join_all(measurements).await,
+            clock_us,
+            routes: self.route_usage(request),
+            host: if request.host { self.host_usage().await } else { None },
+            history: self.usage_records.history.borrow().of(&request.history_of),
+        }
     }
 
-    fn route_usage(&self) -> Vec<v1::RoutedPortUsage> {
+    /// Measures the memory of this host, and the file system of the data directory.
+    pub(crate) async fn host_usage(&self) -> Option<v1::HostUsage> {
+        let space = HostSpace::measure(self.data_dir.clone(), HOST_TIME).await?;
+        Some(v1::HostUsage {
+            memory_used_bytes: space.memory_used,
+            memory_total_bytes: space.memory_total,
+            disk_free_bytes: space.disk_free,
+            disk_total_bytes: space.disk_total,
+        })
+    }
+
+    fn route_usage(&self, request: &v1::GetUsageRequest) -> Vec<v1::RoutedPortUsage> {
+        let is_wanted = |port: &&ResponseCounts| request.routes || request.routes_of.contains(&port.service);
         let usage = |ResponseCounts { service, port, recent, .. }: &ResponseCounts| v1::RoutedPortUsage {
             service: service.clone(),
             port: port.clone(),
@@ -59,7 +79,7 @@ impl Handles {
             errors: recent.errors,
             response_time_us: recent.mean_response_time().and_then(|time| time.as_micros().try_into().ok()),
         };
-        self.ingress.borrow().responses.iter().map(usage).collect()
+        self.ingress.borrow().responses.iter().filter(is_wanted).map(usage).collect()
     }
 
     /// Measures the CPU time and the memory of this node's instances of one service, or else of all instances and the host.
@@ -73,7 +93,8 @@ impl Handles {
         let mut measurements = Vec::new();
         for instance in instances.iter() {
             if service.is_none_or(|service| instance.slot.service == *service) {
-                measurements.push(measure_resources(&state, instance, limit));
+                let data_bytes = self.agent.data_bytes(&instance.slot);
+                measurements.push(measure_resources(&state, instance, data_bytes, limit));
             }
         }
         let host = async { if service.is_none() { Some(Resources::of_host(limit).await) } else { None } };
@@ -90,7 +111,12 @@ fn spec_of(state: &State, instance: &LocalInstance) -> Result<Arc<ServiceSpec>, 
     Ok(service.running_spec(placement))
 }
 
-async fn measure_resources(state: &State, instance: &LocalInstance, limit: Duration) -> v1::MeasuredUsage {
+async fn measure_resources(
+    state: &State,
+    instance: &LocalInstance,
+    data_bytes: Option<u64>,
+    limit: Duration,
+) -> v1::MeasuredUsage {
     let resources = match spec_of(state, instance) {
         Ok(spec) => Resources::of_instance(instance, &spec, limit).await,
         Err(reason) => Resources::unknown(reason),
@@ -98,6 +124,7 @@ async fn measure_resources(state: &State, instance: &LocalInstance, limit: Durat
     v1::MeasuredUsage {
         instance: instance.slot.to_string(),
         generation: instance.generation.0,
+        data_bytes,
         ..to_proto(resources)
     }
 }

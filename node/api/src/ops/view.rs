@@ -14,6 +14,7 @@ mod release;
 mod replication;
 mod routes;
 mod service;
+mod sites;
 #[cfg(test)]
 mod tests;
 mod token;
@@ -154,6 +155,8 @@ impl<'a> View<'a> {
             volume_sets: if page.after.is_empty() { self.volume_sets() } else { Vec::new() },
             volume_pools: if page.after.is_empty() { self.volume_pools() } else { Vec::new() },
             ingress: page.after.is_empty().then(|| self.ingress_settings()),
+            sites: Vec::new(),
+            unlisted_sites: 0,
         }
     }
 }

@@ -63,6 +63,14 @@ impl AuditTrail {
         records
     }
 
+    /// The record of the change that a log entry has made, if it is still kept.
+    #[must_use]
+    pub fn change_at(&self, revision: Revision) -> Option<&AuditRecord> {
+        let records = &self.changes.records;
+        let index = records.binary_search_by_key(&revision, |record| record.revision).ok()?;
+        records.get(index).map(AsRef::as_ref)
+    }
+
     /// Appends a record.
     pub(crate) fn push(&mut self, record: AuditRecord) {
         let record = AuditRecord {

@@ -119,11 +119,13 @@ impl State {
             .chain(backed_up)
             .collect::<BTreeSet<_>>()
             .into_iter()
-            .map(|name| self.assess(name, now))
+            .map(|name| self.assess_backups_of(name, now))
             .collect()
     }
 
-    fn assess<'a>(&'a self, service: &'a ServiceName, now: Timestamp) -> Assessment<'a> {
+    /// Assesses the backups of one service.
+    #[must_use]
+    pub fn assess_backups_of<'a>(&'a self, service: &'a ServiceName, now: Timestamp) -> Assessment<'a> {
         let (mut window, mut gaps) = (None::<(Timestamp, Timestamp)>, Vec::new());
         for lineage in self.data_backups.lineages_of(service) {
             let Some((from, until)) = lineage.window else { continue };

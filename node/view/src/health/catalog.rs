@@ -42,6 +42,8 @@ impl Finding {
             message,
             remedy: remedy(kind, node, service),
             runbook: row.and_then(|row| row.runbook).map(|runbook| runbook.path().to_owned()),
+            caused_by: None,
+            effect: None,
             is_repetition: false,
         }
     }

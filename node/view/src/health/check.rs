@@ -47,7 +47,8 @@ impl Check {
             }
             health.push(finding);
         }
-        let faults = super::distinct(&health).into_iter().filter(|it| it.severity != Severity::Advice);
+        super::causes::attribute(status, &mut health);
+        let faults = super::grouped(&health).into_iter().filter(|it| it.finding.severity != Severity::Advice);
         let summary = match faults.count() {
             0 => "nothing needs attention".to_owned(),
             1 => "1 item needs attention".to_owned(),

@@ -117,6 +117,8 @@ fn detail(view: pb::ServiceView) -> Result<ServiceDetail, Failure> {
     Ok(ServiceDetail {
         service: view.status.unwrap_or_default().into(),
         file: spec.as_ref().map(|spec| to_file([spec])).transpose()?.unwrap_or_default(),
+        only_database: spec.as_ref().and_then(ServiceSpec::only_database),
+        local_address: spec.as_ref().and_then(ServiceSpec::local_engine_url),
         spec: spec.as_ref().map(ServiceEntry::from),
         annotations: view.annotations.into_iter().collect(),
         created: (view.created_ms > 0).then(|| time_format::iso(view.created_ms)),

@@ -1,25 +1,36 @@
 //! The list of problems as a table, for `status` and `check`.
 
 use muster_core::problem::runbook::MANUAL_ROOT;
-use muster_view::health::{Check, Finding, Severity, distinct};
+use muster_view::health::{Check, Group, Severity, grouped};
 
 use crate::output::table::Cell;
 use crate::output::{Paint, Screen, Table, View};
 
-/// Each finding, followed by its remedy and its runbook.
-pub(super) fn table(findings: &[&Finding], screen: &Screen) -> String {
-    if findings.is_empty() {
+/// Each cause, followed by its consequences, its remedy and its runbook. At most `max_consequences` are listed for each.
+pub(super) fn table(groups: &[Group<'_>], max_consequences: usize, screen: &Screen) -> String {
+    if groups.is_empty() {
         return String::new();
     }
     let mut table = Table::new().fixed("SEVERITY").shrinks("OBJECT").wraps("PROBLEM");
-    for finding in findings {
+    for Group { finding, consequences } in groups {
         let severity = match finding.severity {
             Severity::Critical => Cell::painted("critical", Paint::Bad),
             Severity::Warning => Cell::painted("warning", Paint::Warn),
             Severity::Advice => "advice".into(),
         };
         let object = finding.service.as_deref().or(finding.node.as_deref()).unwrap_or("cluster");
-        table.row([severity, object.into(), finding.message.as_str().into()]);
+        table.row([severity, object.into(), finding.text().into()]);
+
+        for consequence in consequences.iter().take(max_consequences) {
+            let text = format!("- {}", consequence.message);
+            table.row(["".into(), "".into(), Cell::painted(text, Paint::Dim)]);
+        }
+        if consequences.len() > max_consequences {
+            let text =
+                format!("- {} more; 'musterctl check' lists all", consequences.len() - max_consequences);
+            table.row(["".into(), "".into(), Cell::painted(text, Paint::Dim)]);
+        }
+
         let runbook = finding.runbook.as_ref().map(|path| format!("{MANUAL_ROOT}/{path}"));
         for (label, text) in [("remedy", &finding.remedy), ("runbook", &runbook)] {
             if let Some(text) = text {
@@ -33,7 +44,7 @@ pub(super) fn table(findings: &[&Finding], screen: &Screen) -> String {
 impl View for Check {
     fn table(&self, screen: &Screen) -> String {
         let gap = if self.health.is_empty() { "" } else { "\n" };
-        let findings = table(&distinct(&self.health), screen);
+        let findings = table(&grouped(&self.health), usize::MAX, screen);
         format!("{findings}{gap}{}\n", screen.wrap(&self.plan.summary, 0).join("\n"))
     }
 

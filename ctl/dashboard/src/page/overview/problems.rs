@@ -1,7 +1,7 @@
 //! The cluster's findings: a card for an outage, and a list of the others.
 
 use maud::{Markup, html};
-use muster_view::health::{Finding, Severity, distinct};
+use muster_view::health::{Finding, Group, Severity, grouped};
 use muster_view::status::Status;
 
 use crate::route::{Page, Tab};
@@ -11,10 +11,16 @@ use crate::{Context, widget};
 
 /// The number of findings that are listed.
 const MAX_PROBLEMS: usize = 10;
+/// The same for the consequences of one finding.
+const MAX_CONSEQUENCES: usize = 8;
 
 /// The card for the worst finding, if it is critical.
 pub fn outage(context: &Context<'_>) -> Markup {
-    let Some(worst) = state::critical(context.status).next() else { return html! {} };
+    let groups = grouped(&context.status.cluster.health);
+    let Some(group) = groups.first().filter(|group| group.finding.severity == Severity::Critical) else {
+        return html! {};
+    };
+    let worst = group.finding;
     let (headline, cause) = state::headline(worst);
     html! {
         section.card.incident.tone-bad data-section="outage" data-kind=(worst.kind)
@@ -25,6 +31,7 @@ pub fn outage(context: &Context<'_>) -> Markup {
                 (link(context, worst, "button"))
             }
             dl.properties {
+                @if !group.consequences.is_empty() { (widget::property("Effects", &consequences(group))) }
                 @if let Some(remedy) = &worst.remedy { (widget::property("Remedy", &html! { (remedy) })) }
                 @if let Some(path) = &worst.runbook { (widget::property("Runbook", &runbook(path))) }
             }
@@ -33,9 +40,9 @@ pub fn outage(context: &Context<'_>) -> Markup {
 }
 
 /// The findings other than the one on the card of an outage, worst first.
-pub fn listed(status: &Status) -> Vec<&Finding> {
-    let mut all = distinct(&status.cluster.health);
-    if all.first().is_some_and(|worst| worst.severity == Severity::Critical) {
+pub fn listed(status: &Status) -> Vec<Group<'_>> {
+    let mut all = grouped(&status.cluster.health);
+    if all.first().is_some_and(|worst| worst.finding.severity == Severity::Critical) {
         all.remove(0);
     }
     all
@@ -48,18 +55,19 @@ pub fn list(context: &Context<'_>) -> Markup {
         return html! {};
     }
     let content = html! {
-        ul.rows { @for finding in all.iter().take(MAX_PROBLEMS) { (row(context, finding)) } }
+        ul.rows { @for group in all.iter().take(MAX_PROBLEMS) { (row(context, group)) } }
         @if all.len() > MAX_PROBLEMS {
             footer { span { (number(all.len() - MAX_PROBLEMS)) " more; " code { "musterctl check" } " lists all." } }
         }
     };
-    let has_outage = all.len() < distinct(&context.status.cluster.health).len();
+    let has_outage = all.len() < grouped(&context.status.cluster.health).len();
     let noun = if has_outage { "further finding" } else { "finding" };
     let subtitle = format!("{}, worst first", plural(all.len(), noun));
     widget::card("problems", "Problems", &subtitle, &html! {}, &content)
 }
 
-fn row(context: &Context<'_>, finding: &Finding) -> Markup {
+fn row(context: &Context<'_>, group: &Group<'_>) -> Markup {
+    let finding = group.finding;
     let (tone, label) = match finding.severity {
         Severity::Critical => (Tone::Bad, "Critical"),
         Severity::Warning => (Tone::Warn, "Warning"),
@@ -69,11 +77,24 @@ fn row(context: &Context<'_>, finding: &Finding) -> Markup {
         li data-kind=(finding.kind) data-severity=(finding.severity.as_str()) {
             (widget::tone_icon(tone))
             div {
-                b class=(tone.class()) { (label) ": " } span.message { (finding.message) }
+                b class=(tone.class()) { (label) ": " } span.message { (finding.text()) }
+                @if !group.consequences.is_empty() { (consequences(group)) }
                 @if let Some(remedy) = &finding.remedy { p { "Remedy: " (remedy) } }
                 @if let Some(path) = &finding.runbook { p { "Runbook: " (runbook(path)) } }
             }
             (link(context, finding, "more wide"))
+        }
+    }
+}
+
+fn consequences(group: &Group<'_>) -> Markup {
+    let all = &group.consequences;
+    html! {
+        ul.effects {
+            @for finding in all.iter().take(MAX_CONSEQUENCES) { li data-effect=(finding.kind) { (finding.message) } }
+            @if all.len() > MAX_CONSEQUENCES {
+                li { (number(all.len() - MAX_CONSEQUENCES)) " more; " code { "musterctl check" } " lists all." }
+            }
         }
     }
 }

@@ -27,7 +27,23 @@ pub(super) async fn render(handles: &Handles) -> String {
             None => host.insert(format!("{{node=\"{node}\"}}"), usage),
         };
     }
+    let free =
+        handles.host_usage().await.map(|usage| format!("{{node=\"{node}\"}} {}", usage.disk_free_bytes));
+    let sizes =
+        instances.iter().filter_map(|(labels, usage)| Some(format!("{labels} {}", usage.data_bytes?)));
     [
+        family(
+            "muster_node_disk_free_bytes",
+            "gauge",
+            "Free space on the file system of the agent's data directory.",
+            free,
+        ),
+        family(
+            "muster_instance_data_bytes",
+            "gauge",
+            "Size of the data directory of a database on this node.",
+            sizes,
+        ),
         cpu("muster_node_cpu_seconds_total", "Measured CPU time of the whole host.", &host),
         memory("muster_node_memory_bytes", "Measured memory in use on the whole host.", &host),
         cpu(

@@ -1,40 +1,28 @@
 //! Collects the recent requests of routes from the ingress nodes.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures::StreamExt;
-use muster_cluster::peers::sender;
-use muster_core::id::NodeId;
 use muster_core::state::State;
 use muster_proto::v1;
 
 use crate::ops::Operations;
-
-/// Nodes that have not replied by then are left out.
-const COLLECT_TIME: Duration = Duration::from_secs(1);
-/// The maximum number of calls in progress.
-const MAX_CALLS: usize = 128;
+use crate::ops::measurements::is_responsive;
 
 impl Operations {
     /// Sets the traffic of these routes.
     pub(super) async fn add_traffic(&self, state: &State, routes: &mut [v1::RouteStatus]) {
-        let request = v1::GetUsageRequest {
-            sender: Some(sender(state, self.handles.me)),
-            routes: true,
-            ..Default::default()
-        };
+        if routes.is_empty() {
+            return;
+        }
         let serving = state.nodes.values().filter(|node| node.report.ingress.is_some());
-        let calls: Vec<_> = serving
-            .filter(|node| {
-                !routes.is_empty() && state.session_of(node.id).is_some_and(|it| it.is_responsive())
-            })
-            .map(|node| self.routed_ports_of(node.id, request.clone()))
-            .collect();
-        let replies = futures::stream::iter(calls).buffer_unordered(MAX_CALLS);
-        let replies: Vec<_> = replies.take_until(tokio::time::sleep(COLLECT_TIME)).collect().await;
+        let nodes = serving.map(|node| node.id).filter(|node| is_responsive(state, *node)).collect();
+        let request = v1::GetUsageRequest { routes: true, ..Default::default() };
+        let replies: Vec<_> = self.handles.usage_of_nodes(state, nodes, request).collect().await;
+
         let mut by_port = BTreeMap::<_, Vec<_>>::new();
-        for usage in replies.iter().flatten().flatten().filter(|usage| usage.period_ms > 0) {
+        let ports = replies.iter().filter_map(|(_, reply)| reply.as_ref()).flat_map(|reply| &reply.routes);
+        for usage in ports.filter(|usage| usage.period_ms > 0) {
             by_port.entry((usage.service.clone(), usage.port.clone())).or_default().push(usage);
         }
         for route in routes {
@@ -42,21 +30,10 @@ impl Operations {
                 by_port.get(&(route.service.clone(), route.port.clone())).map(|nodes| total(nodes));
         }
     }
-
-    async fn routed_ports_of(
-        &self,
-        node: NodeId,
-        request: v1::GetUsageRequest,
-    ) -> Option<Vec<v1::RoutedPortUsage>> {
-        if node == self.handles.me {
-            return Some(self.handles.usage(&request).await.routes);
-        }
-        Some(self.handles.peers.link(node).ok()?.get_usage(request).await.ok()?.into_inner().routes)
-    }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the counts of 30 s are far below 2^53")]
-fn total(nodes: &[&v1::RoutedPortUsage]) -> v1::RouteTraffic {
+pub(in crate::ops) fn total(nodes: &[&v1::RoutedPortUsage]) -> v1::RouteTraffic {
     // The mean of a value over all responses.
     let mean = |value: fn(&v1::RoutedPortUsage) -> Option<f64>| {
         let weighted = nodes.iter().filter_map(|node| Some((value(node)?, node.responses as f64)));

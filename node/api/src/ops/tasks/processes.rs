@@ -1,4 +1,4 @@
-//! Lists the processes of a service, the measured usage of a service or a node, and the probes of a node.
+//! Lists the processes of a service, the measured usage of a service or a node, the history of a service's usage, and the probes of a node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,6 +34,9 @@ impl Operations {
         let state = self.state();
         let hosts = if let Some(selector) = selector {
             selector.check(&state)?;
+            if request.history {
+                return Ok(self.handles.usage_history_of(&state, &selector.service).await);
+            }
             selector.hosts(&state)
         } else {
             let unknown = || ApiError::Invalid(format!("there is no node {}", request.node));
@@ -76,7 +79,7 @@ impl Operations {
             Vec::new()
         };
         let probes = if selector.is_none() { self.handles.probes() } else { Vec::new() };
-        v1::ListProcessesReply { processes, usage, probes, unheard: Vec::new() }
+        v1::ListProcessesReply { processes, usage, probes, ..Default::default() }
     }
 
     fn local_processes(&self, selector: &TaskSelector) -> Vec<v1::Process> {

@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use muster_core::id::ServiceName;
 use muster_core::scheduler::WAITING_FOR_HOSTS;
+use muster_core::state::State;
 use muster_core::state::image::is_pulling;
 use muster_core::state::service::{Former, Service};
 use muster_proto::v1;
 use muster_view::state::{HasState, ServiceState};
 
+use super::sites::authorship;
 use super::{Page, View, count};
 use crate::ops::planner;
 use crate::ops::repository::restore_view;
@@ -107,7 +109,8 @@ impl View<'_> {
             former: count(service.former.iter().filter(|former| !former.left).count()),
             made: service.made().0,
             feature_level: service.spec.features(),
-            kept: if with_kept { kept(service) } else { Vec::new() },
+            kept: if with_kept { kept(self.state, service) } else { Vec::new() },
+            applied: with_kept.then(|| authorship(self.state, service.made())),
             restore: self.state.data_backups.restores.get(name).map(|it| restore_view(self.state, name, it)),
             volume_set: self.volume_set(name),
         }
@@ -115,12 +118,13 @@ impl View<'_> {
 }
 
 /// The previous specs, in the order in which they were created.
-fn kept(service: &Service) -> Vec<v1::KeptDeclaration> {
+fn kept(state: &State, service: &Service) -> Vec<v1::KeptDeclaration> {
     let mut former: Vec<&Former> = service.former.iter().collect();
     former.sort_by_key(|former| former.made);
     let one = |former: &Former| v1::KeptDeclaration {
         made: former.made.0,
         spec: Some(muster_wire::spec_to_proto(&former.spec)),
+        applied: Some(authorship(state, former.made)),
     };
     former.into_iter().map(one).collect()
 }

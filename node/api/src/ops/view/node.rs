@@ -54,6 +54,7 @@ impl View<'_> {
             used: Some(muster_wire::resources_to_proto(load.used)),
             enforcement: session.map(|s| s.enforcement.as_str().to_owned()).unwrap_or_default(),
             joined_ms: node.joined.0,
+            usage: None,
             lost_since_ms: node.lost.filter(|l| l.cause != LostCause::Joining).map(|l| l.since.0),
             wanted_role: node.role.as_str().to_owned(),
             certificate_ends_ms: Some(node.certificates.ends.0),

@@ -38,6 +38,11 @@ impl<'a> View<'a> {
         let of_service = |service: &Service| {
             let (status, assessment) = (self.replication(service)?, self.assess(service)?);
             let mut found = problems::problems(service.spec.name.as_str(), &status, &assessment);
+            // A restored copy is temporary, and needs no standby.
+            if self.state.data_backups.restores.get(&service.spec.name).is_some_and(|restore| restore.is_copy)
+            {
+                found.retain(|problem| !(problem.advisory && problem.kind == kind::CANNOT_FAIL_OVER));
+            }
             found.extend(problems::unconfirmed_commits(self.state, &service.spec.name, &assessment));
             found.extend(slots::problems(&service.spec.name, &assessment));
             found.extend(recovery_point::problems(self.state, &service.spec, &assessment));

@@ -52,7 +52,8 @@ pub enum Engine {
 
 impl Engine {
     /// The name of its table in a file, and of its directory below `/var/lib`.
-    pub(super) fn name(self) -> &'static str {
+    #[must_use]
+    pub fn name(self) -> &'static str {
         match self {
             Self::Redis => "redis",
             Self::Valkey => "valkey",

@@ -4,6 +4,7 @@ import contextlib
 import json
 import re
 import socket
+import threading
 
 import pytest
 import requests
@@ -11,6 +12,7 @@ import yaml
 
 from cluster import Cluster, redis_service_file, run, service_file
 from receiver import Receiver
+from routes import PLAIN, require_haproxy, routed_service
 from support import REPOSITORY, TIMEOUT, background, free_port, require_tool, wait_for
 
 DEPLOY = REPOSITORY / "deploy"
@@ -120,11 +122,38 @@ def use_every_feature(cluster: Cluster) -> None:
     cluster.ctl("service", "pause-failover", "db")
 
 
+@contextlib.contextmanager
+def visited_site(cluster: Cluster, http_port: int):
+    """Deploys a routed service, and sends it a few requests a second."""
+    cluster.apply(routed_service("site", "site.test", port=free_port(), certificate=PLAIN))
+    stop = threading.Event()
+
+    def visit():
+        while not stop.wait(0.3):
+            with contextlib.suppress(AssertionError, requests.RequestException):
+                call("GET", f"http://127.0.0.1:{http_port}/", headers={"Host": "site.test"})
+
+    visitor = threading.Thread(target=visit)
+    visitor.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        visitor.join()
+
+
 @pytest.fixture(scope="module")
 def monitored():
     """A Prometheus that scrapes the cluster `big`, and a cluster of one node that has no `cluster` label."""
+    require_haproxy()
+    http_port = free_port()
+
+    def ingress(node):
+        return f'[ingress]\nlisten = ["{node.ip}"]\nhttp_port = {http_port}'
+
     with (
-        Cluster(name="big", distinct_ips=True) as big,
+        Cluster(name="big", distinct_ips=True, config=ingress) as big,
+        visited_site(big, http_port),
         Cluster(1, name="small") as small,
         start_prometheus(big.dir, {"big": big, "": small}) as prometheus,
     ):
@@ -175,7 +204,7 @@ def test_the_variables_list_clusters_and_services(monitored):
         return prometheus.api(f"label/{label}/values", **{"match[]": series.replace("$cluster", "big")})
 
     assert values("cluster") == ["big"]
-    wait_for(lambda: values("service") == ["db", "dump", "unplaced", "web"], "the services")
+    wait_for(lambda: values("service") == ["db", "dump", "site", "unplaced", "web"], "the services")
     assert variables["datasource"]["query"] == "prometheus"
     assert {panel["datasource"]["uid"] for panel in PANELS.values()} == {"${datasource}"}
 

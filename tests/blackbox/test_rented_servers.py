@@ -26,9 +26,10 @@ from systemd_host import DIRECTORY, TAG, hosts, shell
 
 PAGE = (REPOSITORY / "docs/tutorials/rented-servers.md").read_text()
 BLOCKS = re.findall(r"^```(\w*)\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
-KINDS = ["", "sh", "sh", "toml", "sh", "sh", "sh", "sh", "sh"]
+KINDS = ["", "sh", "sh", "sh", "toml", "sh", "sh", "sh", "sh"]
 assert [kind for kind, _ in BLOCKS] == KINDS, "a block would not be counted"
-RECORDS, INSTALL, FORM, FILE, APPLY, ENABLE, RELEASE, RESTORE, FINISH = (text for _, text in BLOCKS)
+RECORDS, INSTALL, FORM, SECRET, FILE, APPLY, ENABLE, RELEASE, RESTORE = (text for _, text in BLOCKS)
+FINISH = re.search(r"`(musterctl service restore db --finish)`", PAGE)[1] + "\n"
 SHOW, READY = re.search(r"`(musterctl service show db)`.*`(failover +ready)`", PAGE, re.DOTALL).groups()
 OLD, NEW = re.search(r"change `([\d.]+)` to `([\d.]+)`", PAGE).groups()
 IMAGE = re.search(r'image = "(.*)"', FILE)[1]
@@ -36,6 +37,7 @@ NEW_IMAGE = IMAGE.replace(OLD, NEW)
 EDIT = f"sed -i 's/{OLD}/{NEW}/' site.toml\n"
 UFW = re.search(r"```sh\n(.*?)```", (REPOSITORY / "docs/how-to/hosts.md").read_text(), re.DOTALL)[1]
 PASSWORD = "typed-by-the-reader"
+TYPED_SECRET = f"{SECRET.rstrip()} <<<{PASSWORD}\n"
 # Without a terminal, `apply` does not ask. test_short_files.py tests its question.
 ACCEPT_TERMS = "musterctl cluster set acme.accept_terms=true\n"
 SERVERS = ["h1", "h2", "h3"]
@@ -61,7 +63,6 @@ done"""
 
 
 def save(file):
-    file = file.replace('ADMIN_PASSWORD = ""', f'ADMIN_PASSWORD = "{PASSWORD}"')
     return f"printf %s {shlex.quote(file)} > site.toml\n"
 
 
@@ -82,7 +83,7 @@ def restore_to_now():
 
 
 def test_the_page_has_six_commands_after_the_installation_and_25_lines_of_a_valid_file():
-    commands = (FORM + APPLY + ENABLE + RELEASE + RESTORE + FINISH).splitlines()
+    commands = (FORM + SECRET + APPLY + ENABLE + RELEASE + RESTORE).splitlines()
     assert len(commands) <= 6
     assert len(INSTALL.splitlines()) == 1
     assert NEW_IMAGE != IMAGE
@@ -105,7 +106,7 @@ def test_the_site_gets_a_certificate_and_reaches_its_database_also_after_a_relea
             return fetch(cluster, host.ip, "www.example.com", tls=ca.tls).body
 
         first = cluster.nodes[0]
-        first.shell(save(file) + APPLY)
+        first.shell(TYPED_SECRET + save(file) + APPLY)
         wait_for(lambda: all(role(host) == b"site\n" for host in cluster.nodes), "all servers to serve the site")
         wait_for(lambda: is_ready(first.shell(SHOW)), "the database to be ready for a failover")
 
@@ -304,7 +305,7 @@ def test_the_page_leads_to_a_site_that_survives_a_power_cut_a_reboot_and_its_los
         follow(INSTALL + FORM)
         stack.enter_context(certificate_authority(tmp_path))
         import_image(image)
-        follow(ACCEPT_TERMS + save(FILE) + APPLY)
+        follow(ACCEPT_TERMS + TYPED_SECRET + save(FILE) + APPLY)
         wait_until_whole()
         categories(options="""-d '{"title": "before"}'""")
         assert_only_the_site_is_public()

@@ -114,7 +114,9 @@ def test_a_release_command_that_a_restore_has_undone_is_named_and_can_be_repeate
     before = site.sql(NOW)
     migration = [PSQL, "-X", "-h127.0.0.1", "-Upostgres", "-c", "ALTER TABLE ledger ADD total int"]
     task = {"name": "main", "release": migration, "exec": {"command": ["/bin/sleep", "86400"]}}
-    site.apply(json.dumps({"service": [{"name": "web", "placement": {"after": ["db"]}, "task": [task]}]}))
+    # The number of an automatic port makes the job's task differ from the service's.
+    service = {"name": "web", "placement": {"after": ["db"]}, "port": [{"name": "http", "port": "auto"}]}
+    site.apply(json.dumps({"service": [service | {"task": [task]}]}))
     site.do("service", "restore", "db")
     assert "release_undone" not in site.problems(), "the latest data has the migration"
     site.do("service", "restore", "db", "--finish")

@@ -44,7 +44,10 @@ impl State {
             (from < succeeded && succeeded <= until).then_some((database, from))
         })?;
         // After a rollback, the job belongs to another version.
-        (service.spec.release_job()?.tasks == job.spec.tasks).then_some(undone)
+        let with_ports = service.spec.with_ports(&service.spec.release_ports());
+        // An older leader has stored the job without numbers for the automatic ports.
+        let mut expected = [with_ports.release_job()?, service.spec.release_job()?].into_iter();
+        expected.any(|spec| spec.tasks == job.spec.tasks).then_some(undone)
     }
 
     pub(super) fn undone_release_problems(&self) -> Vec<Problem> {

@@ -256,6 +256,10 @@ pub fn drain_preview(
     let mut after = state.clone();
     let options = DrainOptions { deadline: None, max_parallel: 0, force };
     run(&mut after, Command::ChangeNode { node, change: NodeChange::Drain(options) }, now).reply?;
+
+    // No switchover ends in a simulation, so it continues at the time when the other instances stop waiting for them.
+    let held_until = after.nodes.get(&node).and_then(|node| super::drain::wait_for_switchovers(&after, node));
+    let now = held_until.map_or(now, |until| until.max(now));
     let settled = settle(after.clone(), now, budget);
     let mut items = difference(state, &settled, now, budget);
     for item in &mut items {

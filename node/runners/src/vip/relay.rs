@@ -27,6 +27,9 @@ pub const SUBCOMMAND: &str = "relay-connections";
 const MOVE_TIME: Duration = Duration::from_secs(15);
 /// How long frames are passed on after the announcement, for neighbours that miss its first copies.
 const LINGER_TIME: Duration = Duration::from_millis(1500);
+/// The first frames are sent again after this time. The kernel of the next host activates an IPv6 address asynchronously, and drops
+/// the frames that arrive before. To a server that has received both, the second is an ordinary retransmission.
+const REPEAT_AFTER: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// An older frame is dropped, because this host has probably served it.
 const MAX_AGE: Duration = Duration::from_secs(5);
@@ -75,6 +78,7 @@ fn relay(address: IpAddr, link: &Link, syns: &OwnedFd) -> Result<(), HoldError> 
     let no_orders = Orders::new(None);
     let mut kept = VecDeque::new();
     let mut next_host = None;
+    let mut repetition = None;
     let mut end = clock::monotonic() + MOVE_TIME;
     while clock::monotonic() < end {
         if let Some(Received::Vip(NeighbourMessage::Claim { by })) =
@@ -83,6 +87,7 @@ fn relay(address: IpAddr, link: &Link, syns: &OwnedFd) -> Result<(), HoldError> 
         {
             next_host = Some(by);
             end = clock::monotonic() + LINGER_TIME;
+            repetition = Some((clock::monotonic() + REPEAT_AFTER, kept.clone()));
         }
 
         let now = clock::monotonic();
@@ -90,6 +95,9 @@ fn relay(address: IpAddr, link: &Link, syns: &OwnedFd) -> Result<(), HoldError> 
         for _ in 0..MAX_FRAMES {
             let Ok(length) = recv(syns.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) else { break };
             kept.extend(Syn::read(&bytes[..length], address, link.interface.mac).map(|syn| (now, syn)));
+        }
+        if let Some((_, first_frames)) = repetition.take_if(|(due, _)| now >= *due) {
+            kept.extend(first_frames);
         }
         kept.retain(|(received, _)| now < *received + MAX_AGE);
         kept.drain(..kept.len().saturating_sub(MAX_FRAMES));

@@ -26,6 +26,7 @@ COVERS = {
     "test_clustered_systems.py": ("deploy/examples/*", "node/template/*", "*min_ready*", "*pinning*"),
     "test_compatibility.py": ("ctl/commands/*", "ctl/http/*", "node/view/*", "node/api/*", "proto/*", "*releases.txt"),
     "test_container_groups.py": ("*container*",),
+    "test_disk_faults.py": ("node/runners/src/replica/disk*", "node/runners/src/replica/device*"),
     "test_draining.py": ("node/balancer/*", "*ingress*", "*drain*"),
     "test_postgres_upgrade.py": ("node/core/src/promotion/upgrade*", "node/runners/src/replica/postgres/upgrade*"),
     "test_shop.py": ("deploy/examples/shop*", "docs/tutorials/shop.md", "node/core/src/spec/*"),

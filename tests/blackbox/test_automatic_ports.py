@@ -75,7 +75,8 @@ def test_an_update_without_a_spare_host_fails_no_request(hosts):
     assert set(routed.served_by("version")) == {"1", "2"}
     # The ingress would hide a gap by holding the requests.
     events = [event["message"] for event in hosts.ctl_lines("events", "--service", "shop")]
-    order = [text for text in events if text.startswith(("instance shop/1 is running", "instance shop/0 is moving"))]
+    steps = ("instance shop/1 is running", "instance shop/0 is restarting")
+    order = [text for text in events if text.startswith(steps)]
     assert [text.split()[1] for text in order] == ["shop/1", "shop/0"], events
     instances = [each["id"] for service in hosts.ctl("status")["services"] for each in service["instances"]]
     assert instances == ["shop/0", "wiki/0", "wiki/1"]

@@ -91,6 +91,7 @@ def test_disks_that_are_all_full_move_nothing(site):
     assert site.settle()[0] is primary
 
 
+@pytest.mark.smoke
 def test_a_primary_leaves_a_filling_disk_by_a_switchover(site):
     primary, *_ = site.settle()
     with filled([primary], 100 << 20):

@@ -212,6 +212,8 @@ def test_roles_are_repaired_and_a_missing_database_is_only_reported(db):
     db.sql(f"ALTER ROLE {owner} RENAME TO former; DROP ROLE {alternate}")
     wait_for(lambda: len(db.sql(roles).splitlines()) == 2, "the roles")
     db.sql(f"ALTER DATABASE aside RENAME TO {owner}; ALTER DATABASE {owner} OWNER TO {owner}")
+    # The tables still belong to the renamed role, so the new one could not use them.
+    db.sql(f"\\connect {owner}", f"REASSIGN OWNED BY former TO {owner}")
     wait_for(lambda: not db.findings("database_missing", "database_differs"), "the end of the report")
 
 

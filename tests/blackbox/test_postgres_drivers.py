@@ -33,7 +33,10 @@ def test_the_text_has_the_uris_of_the_json(hosts, printed):
         "postgresql://10.0.0.1:15432,10.0.0.2:15432/DATABASE",
     ]
     text, wide = (hosts.run("service", "show", "db", *more).stdout for more in ([], ["-o", "wide"]))
-    for field in ("local_uri", "vip_uri", "published_uri", *OWN_FIELD.values()):
+    # The head of the text names the only declared database.
+    for field in ("local_uri", "vip_uri"):
+        assert f" {printed[field].replace('DATABASE', 'shop')} " in text
+    for field in ("published_uri", *OWN_FIELD.values()):
         assert f" {printed[field]}" in text
     assert "[[service]]" in wide and "[[service]]" not in text
 

@@ -202,6 +202,8 @@ class World:
             container = {**common, "command": SLEEP, "secrets": {"token": engine}}
             container["env"] = {"TOKEN": self.secret(f"{engine}-variable")}
             container["registry_login"] = self.secret(f"{engine}-login", "ann:", delivered=False)
+            password = self.secret(f"{engine}-link", delivered=False)
+            container["links"] = [{"host": "cache", "port": 6379, "to": 16390, "redis_password": password}]
             health = {"exec": [self.program("refuse"), "/run/secrets/token"], "timeout": "1m"}
             self.service(engine, "status 1", {"container": container, "health": health})
             self.secret(f"{engine}-absent", delivered=False)
@@ -231,6 +233,8 @@ class World:
         for engine, port in {"redis": 6390, "valkey": 6391, "mariadb": 3310}.items():
             keys = {"password": self.secret(engine, delivered=False), "data": f"{data}-{engine}", "port": port}
             keys |= {"user": "redis"} if engine == "valkey" else {}
+            if engine == "mariadb":
+                keys["database"] = {"name": "app", "password": self.secret("account", delivered=False)}
             self.service(engine, "Permission denied", {engine: keys}, mode="promotable", count=1)
         tls = {"authority": self.secret("authority", delivered=False)}
         keys = {"bin": self.program("postgres"), "data": f"{data}-tls", "port": 5441, "tls": tls}
@@ -375,7 +379,11 @@ class World:
         self.ctl("hook", "add", "invalid", "--url", self.receiver.origin, "--secret", "exits", succeeds=None)
         container = {"image": IMAGE, "env": {"TOKEN": {"secret": "never-created"}}}
         self.refused = [{"name": "refused", "task": [{"name": "main", "container": container}]}]
-        self.apply(self.refused, succeeds=False)
+        for engine in ("redis", "valkey"):
+            keys = {"database": {"name": "app", "password": {"secret": "account"}}}
+            self.refused.append({"name": f"refused-{engine}", "task": [{engine: keys}]})
+        for service in self.refused:
+            self.apply([service], succeeds=False)
         # Events are delivered in order, so those of the failures precede this one.
         self.ctl("secret", "rotate-key")
         wait_for(lambda: "SecretKeyChanged" in repr(self.receiver.accepted()), "the webhook")

@@ -6,13 +6,14 @@ mod bad_states;
 mod outage;
 #[path = "dashboard/routes.rs"]
 mod routes;
+#[path = "dashboard/sites.rs"]
+mod sites;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_core::id::TaskName;
 use muster_core::spec::{Check, Driver, ExecSpec, HealthSpec, TaskSpec};
-use muster_dashboard::page::history::UsageHistory;
 use muster_dashboard::page::overview::History;
 use muster_dashboard::page::service::{Content, Spec};
 use muster_dashboard::page::usage::Sample;
@@ -102,7 +103,7 @@ fn cluster(nodes: usize, services: usize, text: &str) -> Cluster {
         services: (0..services).map(service).collect(),
         volume_sets: (0..services.min(256)).map(|index| volume_set(index, text)).collect(),
         volume_pools: vec![pool(text)],
-        sites: vec![site(text)],
+        sites: vec![sites::site(text)],
         ..Default::default()
     };
     Cluster {
@@ -225,42 +226,6 @@ fn samples(text: &str) -> [Sample; 1] {
     [Sample { instance: "s0000/0".to_owned(), generation: 0, cpu_millis: Some(1050), usage }]
 }
 
-/// A burst of errors ten minutes ago, and an ordinary period just now.
-fn usage_history(text: &str) -> UsageHistory {
-    let latest = pb::UsagePoint {
-        time_ms: FAILED_AT_MS,
-        cpu_millis: Some(250),
-        responses: Some(90),
-        timed_responses: 10,
-        response_time_us: 420_000,
-        ..Default::default()
-    };
-    let burst = pb::UsagePoint {
-        time_ms: FAILED_AT_MS - 600_000,
-        errors: 45,
-        memory_bytes: Some(64 << 20),
-        ..latest
-    };
-    UsageHistory { points: vec![burst, latest], missing_nodes: vec![text.to_owned()] }
-}
-
-fn site(text: &str) -> pb::SiteStatus {
-    let data = |service: &str, age_ms| pb::SiteData {
-        service: service.to_owned(),
-        condition: "ok".to_owned(),
-        tested_ms: FAILED_AT_MS - age_ms,
-    };
-    pb::SiteStatus {
-        service: "s0000".to_owned(),
-        url: format!("https://{text}/"),
-        state: "serving".to_owned(),
-        version: text.to_owned(),
-        deployed: Some(pb::Authorship { time_ms: FAILED_AT_MS - 300_000, author: text.to_owned() }),
-        data: vec![data("cache", 60_000), data("db", 7_200_000)],
-        ..Default::default()
-    }
-}
-
 fn backups(text: &str) -> BackupStatus {
     let command = vec![text.to_owned(), "--password=hunter2".to_owned()];
     let service = pb::ServiceBackupView {
@@ -347,7 +312,7 @@ fn render(cluster: &Cluster, address: &str, is_operator: bool) -> String {
             page::service::render(context, name, Content::Versions(Ok(&versions(text))))
         }
         Page::Usage => page::usage::fragment(context, Ok(&samples(text))),
-        Page::History(name) => page::history::fragment(context, name, Ok(&usage_history(text))),
+        Page::History(name) => page::history::fragment(context, name, Ok(&sites::usage_history(text))),
         Page::Backups => {
             page::backups::render(context, Ok(&backups.data), is_operator.then_some(Ok(&backups)))
         }
@@ -425,39 +390,6 @@ fn tasks_versions_usage_and_backups_are_shown() {
     assert!(!render(&cluster, "/services/s0000/versions", true).contains("to=9"));
     assert!(!render(&cluster, "/backups", true).contains("hunter2"));
     assert!(render(&cluster, "/backups", false).contains("require the admin role"));
-}
-
-#[test]
-fn the_overview_and_the_page_of_a_service_begin_with_the_site() {
-    let cluster = cluster(4, 3, "a");
-    for (address, first) in [("/", "sites"), ("/services/s0000", "about")] {
-        let html = render(&cluster, address, false);
-        let section = html.split("data-section=\"").nth(1).unwrap();
-        for text in [first, "serving", "5 min ago by a", "tested 2 h ago"] {
-            assert!(section.contains(text), "{text}: {section}");
-        }
-    }
-}
-
-#[test]
-fn charts_show_the_peak_and_only_a_recent_value_as_current() {
-    let html = render(&cluster(4, 3, "a"), "/part/history/s0000", false);
-    let chart =
-        |key: &str| html.split("data-chart=").find(|it| it.starts_with(&format!("\"{key}\""))).unwrap();
-    for (key, current, peak) in [
-        ("requests", "3.0/s", "3.0/s"),
-        ("errors", "0 %", "50 %"),
-        ("latency", "42 ms", "42 ms"),
-        ("cpu", "0.25 CPUs", "0.25 CPUs"),
-        ("memory", "–", "64 MiB"),
-    ] {
-        let chart = chart(key);
-        assert!(
-            chart.contains(&format!("<b>{current}</b>")) && chart.contains(&format!("peak {peak}")),
-            "{chart}"
-        );
-    }
-    assert!(html.contains("The share of a is missing"), "{html}");
 }
 
 #[test]

@@ -107,7 +107,13 @@ impl State {
     pub(super) fn edit_release_wait(&mut self, name: &ServiceName, edit: impl FnMut(&mut ReleaseWait)) {
         let Ok(service) = self.existing_service_mut(name) else { return };
         service.progress.release.iter_mut().for_each(edit);
-        service.progress.release.take_if(|wait| wait.services.is_empty() && wait.updates.is_empty());
+        let is_over = |wait: &mut ReleaseWait| wait.services.is_empty() && wait.updates.is_empty();
+        let has_ended = service.progress.release.take_if(is_over).is_some();
+
+        // Only the previous version ran during the wait. Its crashes must not delay the new one, which may correct them.
+        if has_ended && self.has_features(features::LEVEL_19_SAFE_RELEASES) {
+            self.forget_failures(name);
+        }
     }
 
     pub(super) fn service_names(&self, is_selected: impl Fn(&Service) -> bool) -> Vec<ServiceName> {

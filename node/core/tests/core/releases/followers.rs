@@ -78,6 +78,25 @@ fn followers_get_a_version_only_after_the_last_trial_and_are_reverted_with_it() 
 }
 
 #[test]
+fn crashes_during_the_wait_do_not_count_against_the_new_version() {
+    let mut world = updating(false, OnUpdateFailure::Pause);
+    let worker = slot("worker", 0);
+    let Placement { node, session, generation, .. } = world.state.slots[&worker].current().unwrap().clone();
+    let why = StopCause::Failed { message: "it crashed".to_owned(), restarts: 3 };
+    let stopped = Stopped { slot: worker.clone(), node, session, generation, guard_boot: Some(GUARD), why };
+    command(&mut world, Command::Stopped(stopped));
+    assert!(service(&world, "worker").awaits_release());
+    assert!(!world.state.slots[&worker].failures.is_empty());
+
+    while service(&world, "worker").awaits_release() {
+        world.wait(Duration::from_secs(1));
+        settle(&mut world);
+    }
+    let after = &world.state.slots[&worker];
+    assert!(after.failures.is_empty() && after.crashes.is_none(), "{after:?}");
+}
+
+#[test]
 fn followers_pause_with_a_refused_version_until_it_is_resumed_or_corrected() {
     for (has_release, is_corrected) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut world = updating(has_release, OnUpdateFailure::Pause);

@@ -111,9 +111,13 @@ class DiskHosts(Hosts):
     def node(self, name: str) -> DiskHost:
         return {host.name: host for host in self.nodes}[name]
 
+    def service(self, name: str = "db") -> Any:
+        """Returns a service as `status` shows it."""
+        return next(each for each in self.ctl("status")["services"] if each["name"] == name)
+
     def replication(self, service: str = "db") -> Any:
         """Returns the object `replication` of a service."""
-        return next(each for each in self.ctl("status")["services"] if each["name"] == service)["replication"]
+        return self.service(service)["replication"]
 
     def instance(self, host: DiskHost, service: str = "db") -> Any:
         """Returns the instance on a host."""
@@ -135,7 +139,11 @@ class DiskHosts(Hosts):
         """Waits until all instances have the primary's rows, and returns the primary's host and the two others."""
 
         def settled() -> Any:
-            replication = self.replication()
+            service = self.service()
+            # A rolling restart includes a switchover, and all instances are in sync between two of its steps.
+            rollout = service["rollout_status"]
+            assert not (rollout and rollout["state"] == "running" and rollout["outdated"]), rollout
+            replication = service["replication"]
             for each in replication["instances"]:
                 assert each["state"] in ("primary", "streaming") and each["in_sync"], each
                 assert not each["reinit_pending"], each

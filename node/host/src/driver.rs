@@ -13,7 +13,7 @@ pub(crate) mod one_shot;
 mod replica;
 pub mod under_guard;
 mod unit;
-mod vip;
+pub(crate) mod vip;
 
 use std::time::Duration;
 

@@ -38,6 +38,10 @@ use muster_base::notify;
 /// The environment variable that holds the lease's TTL in milliseconds. A holder that can be suspended tolerates a fault of the
 /// network for that long, because a fault of the whole network leads to a suspension within that time.
 pub const LEASE_VARIABLE: &str = "MUSTER_LEASE_TTL_MS";
+/// Set if the address is in front of other services, whose requests are short. A graceful stop then lets them finish.
+pub const FRONT_VARIABLE: &str = "MUSTER_FRONT_ADDRESS";
+/// The limit of that wait. The agent has already waited for a moment without connections, so only the newest are left.
+const LAST_REQUESTS: Duration = Duration::from_millis(500);
 
 /// The signal of a graceful stop.
 const STOP: Signal = Signal::SIGTERM;
@@ -209,6 +213,9 @@ pub fn run(vip: &VipSpec, log: impl Fn(&str)) -> Result<(), HoldError> {
         // The kernel takes 10 ms or more to close the socket, and clients are served meanwhile. Then the signal terminates this
         // process.
         let device = holder.into_device();
+        if std::env::var_os(FRONT_VARIABLE).is_some() {
+            connections::await_idle(address, LAST_REQUESTS);
+        }
         if let Err(error) = connections::close_all(&device) {
             log(&format!(
                 "cannot reset all connections to {address}, so some clients will wait for their timeouts: {error}"

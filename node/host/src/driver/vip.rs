@@ -3,12 +3,18 @@
 use std::path::Path;
 
 use muster_base::pause_file;
-use muster_core::spec::VipSpec;
+use muster_core::spec::{ServiceSpec, VipSpec};
 use muster_guard::protocol as guard;
+use muster_runners::vip::FRONT_VARIABLE;
 use muster_runners::vip::client_list::{self, ClientList};
 
 use super::StartOrder;
 use super::under_guard::environment;
+
+/// Whether a service has only virtual IPs and no port, so that it serves through the ingress or the load balancer.
+pub(crate) fn is_front(spec: &ServiceSpec) -> bool {
+    spec.vips().count() == spec.tasks.len() && spec.named_ports.is_empty()
+}
 
 /// The task spec for the guard; `muster` is this host's program.
 pub(super) fn work(
@@ -33,7 +39,11 @@ pub(super) fn work(
         ]
     });
     let variables = files.map(|(name, path)| (name.to_owned(), path.display().to_string().into()));
-    guard::TaskSpec { argv, env: environment(order, variables), ..guard::TaskSpec::default() }
+    let mut env = environment(order, variables);
+    if is_front(&order.service) {
+        env.insert(FRONT_VARIABLE.to_owned(), "1".to_owned().into());
+    }
+    guard::TaskSpec { argv, env, ..guard::TaskSpec::default() }
 }
 
 #[cfg(test)]

@@ -31,6 +31,16 @@ type SocketId = [u8; 48];
 const REPLY_BYTES: usize = 32 << 10;
 /// The longest delay of a move. It suffices for thousands of connections.
 const LIMIT: Duration = Duration::from_millis(250);
+/// The polling interval of [`await_idle`].
+const IDLE_POLL: Duration = Duration::from_millis(5);
+
+/// Returns at a moment without connections to the address, when they cannot be listed, or after `limit`.
+pub(super) fn await_idle(address: IpAddr, limit: Duration) {
+    let begin = task_clock::now();
+    while begin.elapsed() < limit && established(address).is_ok_and(|open| !open.is_empty()) {
+        std::thread::sleep(IDLE_POLL);
+    }
+}
 
 /// Prevents new connections to the device's address, because clients connect again at once, and resets the existing ones.
 pub(super) fn close_all(device: &Device) -> io::Result<()> {

@@ -29,6 +29,7 @@ use super::{Instance, Placed};
 use crate::agent::draining::{Progress, Subject};
 use crate::agent::view::GuardView;
 use crate::connections::Counts;
+use crate::driver::vip::is_front;
 
 /// The time for clients to drop an endpoint: the TTL of DNS answers (1 s), HAProxy's interval between queries (1 s) and a
 /// margin. Rendering a file and reloading its task fit into it too.
@@ -158,9 +159,7 @@ fn awaits_routing(placed: &Placed) -> bool {
 
 /// The virtual IPs of a service that has no other task and no port.
 fn front_addresses(placed: &Placed) -> Vec<IpAddr> {
-    let addresses: Vec<IpAddr> = placed.spec.vips().map(|vip| vip.address).collect();
-    let is_front = addresses.len() == placed.spec.tasks.len() && placed.spec.named_ports.is_empty();
-    if is_front { addresses } else { Vec::new() }
+    if is_front(&placed.spec) { placed.spec.vips().map(|vip| vip.address).collect() } else { Vec::new() }
 }
 
 /// The announced virtual IPs whose next host already listens when it takes them. Elsewhere, a relayed connection could be refused.

@@ -27,6 +27,26 @@ fn connect(server: SocketAddr) -> io::Result<TcpStream> {
 }
 
 #[test]
+fn the_wait_for_an_idle_address_ends_with_its_last_connection_or_at_the_limit() {
+    let listener = TcpListener::bind("127.0.0.77:0").unwrap();
+    let server = listener.local_addr().unwrap();
+    let client = TcpStream::connect(server).unwrap();
+    let _accepted = listener.accept().unwrap();
+
+    let begin = task_clock::now();
+    await_idle(server.ip(), 4 * IDLE_POLL);
+    assert!(begin.elapsed() >= 4 * IDLE_POLL);
+    assert_eq!(established(server.ip()).unwrap().len(), 1);
+
+    let waiter = std::thread::spawn(move || {
+        await_idle(server.ip(), Duration::MAX);
+        established(server.ip()).unwrap().len()
+    });
+    drop(client);
+    assert_eq!(waiter.join().unwrap(), 0);
+}
+
+#[test]
 fn a_client_is_reset_and_cannot_connect_again_before_the_address_is_removed() {
     for address in ["192.0.2.50", "2001:db8::50"] {
         if !enter_network() {

@@ -191,9 +191,7 @@ def test_outages(hosts: Hosts) -> None:
                     missed.append((event.__name__, route, label, driver))
             rows.append(f"| {event.__name__} | {route.title} | {label} | {route.budget:g} | {' | '.join(cells)} |")
     print("", *rows, f"\n{len(missed)} outages, in bold, exceed their budgets.", sep="\n")
-    # No host knows the connections of a crashed one, so only the client's own timeout can end this wait.
-    unexplained = [it for it in missed if it[:3] != ("crash", VIP, "waiting")]
-    assert not unexplained
+    assert not missed
 
 
 def test_a_long_query(hosts: Hosts) -> None:

@@ -69,7 +69,8 @@ impl Rules {
 
     /// The count that the load calls for, regardless of the bounds.
     fn needed(&self, sample: &Sample) -> u32 {
-        let (total, target) = (u128::from(sample.total_milli), u128::from(self.target.max(1)) * 1000);
+        let total = u128::from(sample.total_milli);
+        let target = u128::from(self.target.max(1)) * 1000;
         let capacity = target * u128::from(sample.count);
         if total.abs_diff(capacity) * 100 <= capacity * TOLERANCE_PERCENT {
             return sample.count;
@@ -106,7 +107,8 @@ impl History {
 
     /// Records a sample and decides.
     pub fn decide(&mut self, rules: &Rules, sample: &Sample, now_ms: u64) -> Decision {
-        let (count, needed) = (sample.count, rules.needed(sample));
+        let count = sample.count;
+        let needed = rules.needed(sample);
         let desired = rules.bounded(needed);
         let previous = self.previous.replace(Previous { at_ms: now_ms, count, desired });
         let previous =

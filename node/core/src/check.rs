@@ -158,7 +158,8 @@ impl Checker<'_> {
         if service.spec.mode.is_exclusive() {
             self.demand(slot.placements.len() <= 1, id, "is exclusive but has more than one placement");
         }
-        let (mut generations, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+        let mut generations = BTreeSet::new();
+        let mut nodes = BTreeSet::new();
         for placement in &slot.placements {
             self.demand(
                 generations.insert(placement.generation),

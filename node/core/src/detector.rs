@@ -442,7 +442,8 @@ fn decide(
         return None;
     }
     if watched.defers_close(membership, now, pace.heard_within) {
-        (watched.is_deferred, watched.outage.is_outlasted) = (true, true);
+        watched.is_deferred = true;
+        watched.outage.is_outlasted = true;
         return None;
     }
     let voters = watched.voters_to_ask(membership, now);

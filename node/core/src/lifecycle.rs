@@ -367,10 +367,12 @@ impl Instance {
     /// restarts more tasks. Failures of independent tasks are handled concurrently.
     fn failed(&mut self, task: usize, unhealthy: bool, message: String, spec: &ServiceSpec, now: Duration) {
         let leads_to = spec.tasks.get(task).map(|task| task.on_failure).unwrap_or_default();
-        let (is_total, leaves) = (leads_to == OnTaskFailure::RestartAll, leads_to == OnTaskFailure::Move);
+        let is_total = leads_to == OnTaskFailure::RestartAll;
+        let leaves = leads_to == OnTaskFailure::Move;
         let task = if is_total { 0 } else { task };
         let new = TaskFailure { task, is_total, at: now, unhealthy, leaves, message };
-        let (order, tasks) = (Order::of(spec), self.tasks.len());
+        let order = Order::of(spec);
+        let tasks = self.tasks.len();
         if !self.failures.iter().any(|old| old.covers(&new, &order, tasks)) {
             self.failures.retain(|old| !new.covers(old, &order, tasks));
             self.failures.push(new);

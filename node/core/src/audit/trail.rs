@@ -122,7 +122,8 @@ impl AuditTrail {
 
     /// Restores the totals from a snapshot.
     pub fn restore_totals(&mut self, changes: u64, refusals: u64) {
-        (self.changes.total, self.refusals.total) = (changes, refusals);
+        self.changes.total = changes;
+        self.refusals.total = refusals;
     }
 
     fn ring_of(&mut self, record: &AuditRecord) -> (&mut Ring, usize) {

@@ -44,7 +44,8 @@ impl<'a> Choice<'a> {
         let shrinks = self.wanted.len() + step <= self.voters.len();
         let steps = [grows.then_some((step, 0)), shrinks.then_some((0, step)), Some((1, 1))];
         steps.into_iter().flatten().find_map(|(added, removed)| {
-            let (added, removed) = (incoming.get(..added)?, outgoing.get(..removed)?);
+            let added = incoming.get(..added)?;
+            let removed = outgoing.get(..removed)?;
             let new = self.voters.iter().filter(|id| !removed.contains(id)).chain(added).copied().collect();
             is_safe_step(self.state, self.facts, &new).then_some(new)
         })
@@ -108,7 +109,8 @@ impl<'a> Choice<'a> {
             .iter()
             .filter_map(|id| self.node(*id))
             .for_each(|node| *taken.entry(zone_of(node)).or_default() += 1);
-        let (mut candidates, mut chosen) = (candidates, Vec::new());
+        let mut candidates = candidates;
+        let mut chosen = Vec::new();
         while chosen.len() < count {
             let same_zone = |node: &Node| taken.get(&zone_of(node)).copied().unwrap_or(0);
             let best = candidates.iter().enumerate().min_by_key(|(_, node)| self.rank(node, same_zone(node)));
@@ -122,7 +124,8 @@ impl<'a> Choice<'a> {
 
     /// Lower is better. Current voters come before a better spread over zones, unless an operator has set the number of voters.
     fn rank(&self, node: &Node, same_zone: usize) -> impl Ord + use<> {
-        let (id, votes) = (node.id, self.voters.contains(&node.id));
+        let id = node.id;
+        let votes = self.voters.contains(&node.id);
         let is_shrinking = self.voters.len() > self.state.target_voters();
         let spreads = self.state.voting.count.is_some();
         let same_zone = if spreads || zone_of(node).is_some() { same_zone } else { 0 };

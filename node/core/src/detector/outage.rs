@@ -69,7 +69,8 @@ impl Watched {
             self.wait_from(membership, now, Duration::ZERO);
         } else if self.outage.wait_until.is_some() {
             if self.majority_within(membership, now, self.overdue_age()) {
-                (self.outage.wait_until, self.outage.ended) = (None, None);
+                self.outage.wait_until = None;
+                self.outage.ended = None;
             }
         } else if elapsed < self.closing_age()
             && self.majority_expired_for(membership, now, elapsed + self.closing_age() / 2)
@@ -83,7 +84,8 @@ impl Watched {
         // A session that a majority has promised to close cannot resume.
         if !membership.is_majority(|voter| self.has_promised(voter)) {
             self.outage.wait_until = Some(plus(start, self.closing_age()));
-            (self.outage.ended, self.outage.is_outlasted) = (Some((start, election)), false);
+            self.outage.ended = Some((start, election));
+            self.outage.is_outlasted = false;
         }
     }
 }

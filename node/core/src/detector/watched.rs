@@ -283,7 +283,8 @@ impl Watched {
     /// newer heartbeat reports an absence.
     pub(super) fn agent(&self, now: HostInstant) -> AgentHeard {
         let fresh = self.reports.iter().filter(|(_, report)| report.age_at(now) < self.overdue_age());
-        let (mut present, mut absent) = (None, None::<(u64, Duration)>);
+        let mut present = None;
+        let mut absent = None::<(u64, Duration)>;
         for (seq, heard) in fresh.map(|(_, report)| report.agent) {
             match heard {
                 AgentHeard::Nothing => {}

@@ -51,7 +51,8 @@ pub fn is_holder(task: &TaskSpec) -> bool {
 }
 
 fn depends_directly(tasks: &[TaskSpec], task: usize, earlier: usize) -> bool {
-    let (own, other) = (&tasks[task], &tasks[earlier]);
+    let own = &tasks[task];
+    let other = &tasks[earlier];
     // A holder waits for the same tasks as the first user of its mount, which follows it.
     let user = tasks[task..].iter().find(|task| !is_holder(task)).unwrap_or(own);
     let is_named = user.after.as_ref().is_none_or(|names| names.contains(&other.name));

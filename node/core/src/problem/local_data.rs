@@ -48,7 +48,8 @@ impl<'a> LocalData<'a> {
     /// Describes it. The problem is advisory if the service is pinned.
     #[must_use]
     pub fn problem(&self, state: &State) -> Problem {
-        let (service, data) = (&self.spec.name, self.name.unwrap_or_default());
+        let service = &self.spec.name;
+        let data = self.name.unwrap_or_default();
         let message = if let Some(node) = self.pinned_to.filter(|_| self.spec.pinned) {
             format!(
                 "the only instance of service {service} is pinned to {0}, and is down while {0} is; raise its count if the \

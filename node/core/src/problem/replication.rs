@@ -148,7 +148,8 @@ impl<'a> Assessment<'a> {
             return Some("elections are suspended until the disaster recovery is finished".to_owned());
         }
         let Some(primary) = self.set.primary() else { return self.set.obstacle(&self.context) };
-        let (name, needed) = (self.context.name(primary.member), self.set.active_quorum().confirmed_by);
+        let name = self.context.name(primary.member);
+        let needed = self.set.active_quorum().confirmed_by;
         if self.open_primary().is_some() {
             None
         } else if self.set.is_offline_for_upgrade() {
@@ -191,7 +192,8 @@ impl<'a> Assessment<'a> {
 
     /// P5, P10: whether the members other than `lost` could give the responses that an election needs.
     fn can_elect_without(&self, lost: &BTreeSet<MemberId>) -> bool {
-        let (set, context) = (self.set, &self.context);
+        let set = self.set;
+        let context = &self.context;
         let responds = |id: &&MemberId| {
             !lost.contains(id)
                 && !self.stale.contains(id)

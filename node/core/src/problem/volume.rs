@@ -156,7 +156,8 @@ impl State {
         for (&node, pool) in &self.volumes.pools {
             // The last report of a lost node is outdated.
             let Some(host) = self.nodes.get(&node).filter(|host| host.session.is_some()) else { continue };
-            let (name, Pool { location, error, unknown, undeleted, .. }) = (&host.name, pool.as_ref());
+            let name = &host.name;
+            let Pool { location, error, unknown, undeleted, .. } = pool.as_ref();
             let suits = |spec: &&ServiceSpec| {
                 labels::suits(host, &host.all_labels(), self.guards_secrets(spec), spec)
             };
@@ -242,7 +243,8 @@ impl<'a> Assessment<'a> {
 
     /// The service has no placement, and neither copy will allow one without an operator or the return of a host.
     fn unavailable(&self) -> Option<VolumeProblem> {
-        let (state, service) = (self.state, self.service);
+        let state = self.state;
+        let service = self.service;
         let spec = self.spec.filter(|_| self.is_wanted && state.volume_placement(service).is_none())?;
         let obstacle = |copy: &VolumeCopy| {
             let name = state.name_of(copy.id.node);
@@ -265,7 +267,8 @@ impl<'a> Assessment<'a> {
 
     fn suspended(&self) -> Option<VolumeProblem> {
         let (node, _) = self.reports().find(|(_, it)| it.seen.is_suspended && it.seen.is_primary)?;
-        let (service, name) = (self.service, self.state.name_of(node));
+        let service = self.service;
+        let name = self.state.name_of(node);
         let other = self.state.name_of(self.set.peer_of(node)?.id.node);
         let remedy = if self.state.needs_both_copies(service) {
             format!("start or reconnect {other}, or apply when_alone = \"go-on\"")
@@ -281,9 +284,11 @@ impl<'a> Assessment<'a> {
     }
 
     fn degraded(&self) -> Option<VolumeProblem> {
-        let (state, service) = (self.state, self.service);
+        let state = self.state;
+        let service = self.service;
         let (node, cause) = state.missing_redundancy(self.set)?;
-        let (name, peer) = (state.name_of(node), self.set.peer_of(node)?);
+        let name = state.name_of(node);
+        let peer = self.set.peer_of(node)?;
         let seen = self.reports().find(|(on, _)| *on == node).map(|(_, report)| report.seen);
         let replace = format!("replace the copy with 'musterctl volume move {service} --from {name}'");
         let remedy = match seen.map(|seen| (seen.link, seen.disk)) {
@@ -311,7 +316,8 @@ impl<'a> Assessment<'a> {
 
     /// V16: another host suits the service, but cannot store the second copy.
     fn refused_second_copy(&self) -> Option<VolumeProblem> {
-        let (state, service) = (self.state, self.service);
+        let state = self.state;
+        let service = self.service;
         let own = self.set.single_copy()?.id.node;
         self.spec?;
 
@@ -345,7 +351,8 @@ impl<'a> Assessment<'a> {
         self.reports().filter_map(|(node, report)| {
             let pool_error = self.state.volumes.pools.get(&node).and_then(|pool| pool.error.as_ref());
             let error = report.error.as_ref().filter(|error| Some(*error) != pool_error)?;
-            let (service, name) = (self.service, self.state.name_of(node));
+            let service = self.service;
+            let name = self.state.name_of(node);
             let message = format!("the copy of the volumes of {service} on {name} has an error: {error}");
             Some(self.problem(kind::VOLUME_FAULT, Some(node), message))
         })
@@ -353,7 +360,8 @@ impl<'a> Assessment<'a> {
 
     /// The hosts on which a probe has failed, with the causes.
     fn failures(&self, kind: &str) -> Vec<(NodeId, &'a str)> {
-        let (state, probe) = (self.state, Probe::of(kind, self.service));
+        let state = self.state;
+        let probe = Probe::of(kind, self.service);
         let is_own = self.spec.is_some() || !state.services.contains_key(self.service);
         let nodes = self.set.copies.iter().filter(|_| is_own).map(|copy| copy.id.node);
         nodes.filter_map(|node| Some((node, state.probe(node, &probe)?.failure()?))).collect()
@@ -362,7 +370,8 @@ impl<'a> Assessment<'a> {
     /// The cause ends with the remedy.
     fn failed_write_probes(&self) -> Vec<VolumeProblem> {
         let problem = |(node, cause): (NodeId, &str)| {
-            let (service, name) = (self.service, self.state.name_of(node));
+            let service = self.service;
+            let name = self.state.name_of(node);
             let message =
                 format!("the write probe of the volumes of {service} has failed on {name}: {cause}");
             self.problem(kind::VOLUME_FAULT, Some(node), message)
@@ -376,7 +385,8 @@ impl<'a> Assessment<'a> {
             !self.reports().any(|(on, report)| on == *node && report.error.as_deref() == Some(*cause))
         };
         let (node, cause) = self.failures(probe::kind::DRBD).into_iter().find(is_new)?;
-        let (service, name) = (self.service, self.state.name_of(node));
+        let service = self.service;
+        let name = self.state.name_of(node);
         let message = format!("the drbd probe of the volumes of {service} has failed on {name}: {cause}");
         Some(self.problem(kind::VOLUME_DEGRADED, Some(node), message))
     }
@@ -402,7 +412,9 @@ impl<'a> Assessment<'a> {
             percent @ NEARLY_FULL_PERCENT.. => (kind::VOLUME_NEARLY_FULL, format!("{percent}% full")),
             _ => return None,
         };
-        let (service, name, size) = (self.service, &volume.name, Size(volume.agreed_bytes));
+        let service = self.service;
+        let name = &volume.name;
+        let size = Size(volume.agreed_bytes);
         let message =
             format!("volume {service}/{name} is {extent}; delete files, or apply a size above {size}");
         Some(self.problem(kind, None, message))
@@ -416,7 +428,9 @@ impl<'a> Assessment<'a> {
         if volume.wanted_bytes <= volume.agreed_bytes && !self.reports().any(is_smaller) {
             return None;
         }
-        let (service, name, size) = (self.service, &volume.name, Size(volume.wanted_bytes));
+        let service = self.service;
+        let name = &volume.name;
+        let size = Size(volume.wanted_bytes);
         let message = format!(
             "volume {service}/{name} has not grown to {size} yet; both copies must be connected, and both pools need the space"
         );
@@ -424,7 +438,8 @@ impl<'a> Assessment<'a> {
     }
 
     fn difference(&self) -> Option<VolumeProblem> {
-        let (service, set) = (self.service, self.set);
+        let service = self.service;
+        let set = self.set;
         let differing = set.verified.map(|it| Size(it.differing_bytes)).filter(|size| size.0 > 0);
         let is_overwritten = set.kept.is_some() && !set.has_differences();
         let mut message = match differing {
@@ -462,7 +477,8 @@ impl<'a> Assessment<'a> {
     }
 
     fn unused(&self) -> Option<VolumeProblem> {
-        let (service, size) = (self.service, Size(self.set.bytes()));
+        let service = self.service;
+        let size = Size(self.set.bytes());
         self.spec.is_none().then(|| {
             let message = format!(
                 "no service uses the volumes of {service}, which take {size} on each of their hosts; apply the service again, or \

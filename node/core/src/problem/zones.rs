@@ -27,7 +27,8 @@ pub fn copies_by_zone<'a>(state: &'a State, set: &ReplicaSet) -> BTreeMap<&'a st
 /// of the voters, and services that do not survive the loss of one host, are other problems.
 #[must_use]
 pub fn outages(state: &State, name: &ServiceName, assessment: &Assessment<'_>) -> Vec<String> {
-    let (set, policy) = (assessment.set, assessment.context.policy);
+    let set = assessment.set;
+    let policy = assessment.context.policy;
     let zones = copies_by_zone(state, set);
     if zones.is_empty() || assessment.failover_obstacle().is_some() {
         return Vec::new();
@@ -43,7 +44,8 @@ pub fn outages(state: &State, name: &ServiceName, assessment: &Assessment<'_>) -
         if !keeps_quorum(state, &nodes) {
             return None;
         }
-        let (needed, left) = (policy.confirmed_by(), total - copies - 1);
+        let needed = policy.confirmed_by();
+        let left = total - copies - 1;
         let cause = if is_lost(primary) && (1..copies).contains(&needed) {
             format!(
                 "no standby would be promoted, because the zone has {copies} of the {total} copies and confirmed_by is {needed}; {}",

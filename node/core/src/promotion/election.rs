@@ -163,7 +163,8 @@ impl ReplicaSet {
         if self.has_unrecorded_members() && R::RESTORED_MEMBERS_MUST_BE_COMPLETE {
             return None;
         }
-        let (responses, last) = (self.responses::<R>(context), self.response_of_last_primary::<R>(context));
+        let responses = self.responses::<R>(context);
+        let last = self.response_of_last_primary::<R>(context);
         let is_silent = |id: MemberId| context.is_live(id) && self.response::<R>(context, id).is_none();
         let any_silent = self.members.keys().any(|id| self.is_in_quorum(*id) && is_silent(*id));
         let resumed = |may_improve| {
@@ -261,7 +262,9 @@ impl ReplicaSet {
         self.replace_unverified(context);
         let member = self.members.get_mut(&id)?;
         let run = member.report.run;
-        (member.synced, member.is_retiring, member.reinit) = (Some((member.report.copy, run)), false, 0);
+        member.synced = Some((member.report.copy, run));
+        member.is_retiring = false;
+        member.reinit = 0;
         if !self.is_initialized() {
             // An adopted database must keep committing while its first standby is copied.
             self.quorum = if context.adopt.is_some() && !context.adopts_restored {
@@ -284,7 +287,8 @@ impl ReplicaSet {
         if self.forks.len() > KEPT_FORKS {
             self.forks.remove(0);
         }
-        (self.seed, self.last_primary) = (None, Some(id));
+        self.seed = None;
+        self.last_primary = Some(id);
         self.phase = Phase::Serving(Primary {
             member: id,
             run,
@@ -308,7 +312,8 @@ impl ReplicaSet {
             if let Some(member) =
                 self.members.get_mut(&id).filter(|m| !is_verified && !m.report.is_unverified)
             {
-                (member.synced, member.reinit) = (None, context.now.0.max(1));
+                member.synced = None;
+                member.reinit = context.now.0.max(1);
             }
         }
     }
@@ -324,7 +329,8 @@ impl ReplicaSet {
             return Some(self.bootstrap_obstacle(context));
         }
         if let Some(candidate) = self.candidate::<Sound>(context, election) {
-            let (name, seconds) = (context.name(candidate.member), CANDIDATE_WAIT.as_secs());
+            let name = context.name(candidate.member);
+            let seconds = CANDIDATE_WAIT.as_secs();
             return Some(format!("{name} is promoted unless a better instance responds within {seconds} s"));
         }
         if self.has_unrecorded_members() {

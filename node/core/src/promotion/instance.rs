@@ -96,7 +96,8 @@ impl<R: Rules> Instance<R> {
 
     /// Continues with a copy that an earlier run has finished.
     pub fn resume_copy(&mut self, copied: Copied) {
-        (self.copied_from, self.report.reinit) = (Some(copied.timeline), copied.reinit);
+        self.copied_from = Some(copied.timeline);
+        self.report.reinit = copied.reinit;
     }
 
     /// The directive in effect.
@@ -123,7 +124,8 @@ impl<R: Rules> Instance<R> {
             }
         };
         if directive.run != self.report.run && checks_run {
-            (directive.order, directive.upgrade) = (Order::Wait, None);
+            directive.order = Order::Wait;
+            directive.upgrade = None;
         }
         self.directive = directive;
     }
@@ -131,7 +133,8 @@ impl<R: Rules> Instance<R> {
     /// The next step, if there is one.
     #[must_use]
     pub fn next(&self) -> Option<Step> {
-        let (directive, report) = (&self.directive, &self.report);
+        let directive = &self.directive;
+        let report = &self.report;
         if let Some(timeline) = self.leads {
             return match directive.order {
                 Order::Lead { .. } if directive.timeline != timeline => Some(Step::Exit),
@@ -167,7 +170,8 @@ impl<R: Rules> Instance<R> {
     }
 
     fn next_as_standby(&self, forks: &[super::Fork]) -> Option<Step> {
-        let (directive, report) = (&self.directive, &self.report);
+        let directive = &self.directive;
+        let report = &self.report;
         let follows = report.timeline == directive.timeline
             && matches!(report.activity, Activity::Connecting | Activity::Streaming);
         if self.needs_copy
@@ -196,7 +200,9 @@ impl<R: Rules> Instance<R> {
         self.report.log_bound.take_if(|_| step != Step::Detach);
         let activity = match step {
             Step::Create | Step::Adopt | Step::Rewind | Step::Copy => {
-                (self.is_server_running, self.copied_from, self.report.position) = (false, None, None);
+                self.is_server_running = false;
+                self.copied_from = None;
+                self.report.position = None;
                 self.report.slots = None;
                 Activity::Copying
             }
@@ -207,7 +213,8 @@ impl<R: Rules> Instance<R> {
                 Activity::Promoting
             }
             Step::Upgrade => {
-                (self.is_upgrading, self.is_server_running) = (true, false);
+                self.is_upgrading = true;
+                self.is_server_running = false;
                 return;
             }
             Step::Barrier | Step::Exit => return,
@@ -217,7 +224,8 @@ impl<R: Rules> Instance<R> {
 
     /// Records the contents of the data directory. The runner has stored a new `copy` before it changed any data (P7).
     pub fn set_data(&mut self, copy: u64, data: Data) {
-        (self.report.copy, self.report.data) = (copy, data);
+        self.report.copy = copy;
+        self.report.data = data;
     }
 
     /// P17: records the result of a [`Step::Detach`] under `directive` that has not finished. With a bound, the server receives
@@ -233,27 +241,33 @@ impl<R: Rules> Instance<R> {
             Step::Create | Step::Adopt | Step::Upgrade | Step::Exit => {}
             Step::Start => self.is_server_running = true,
             Step::Detach => {
-                (report.activity, report.timeline, report.position) =
-                    (Activity::Detached, directive.timeline, position);
+                report.activity = Activity::Detached;
+                report.timeline = directive.timeline;
+                report.position = position;
                 // The next primary may still have the records that the previous one had discarded.
-                (self.needs_copy, report.log_bound) = (false, None);
+                self.needs_copy = false;
+                report.log_bound = None;
             }
             Step::Rewind => self.copied_from = Some(directive.timeline),
             Step::Copy => {
-                (self.copied_from, self.needs_copy, report.reinit) =
-                    (Some(directive.timeline), false, directive.reinit);
+                self.copied_from = Some(directive.timeline);
+                self.needs_copy = false;
+                report.reinit = directive.reinit;
             }
             Step::Follow => {
-                (report.activity, report.timeline) = (Activity::Connecting, directive.timeline);
+                report.activity = Activity::Connecting;
+                report.timeline = directive.timeline;
                 self.is_server_running = true;
             }
             Step::Promote => {
-                (report.activity, report.timeline) = (Activity::Primary, directive.timeline);
+                report.activity = Activity::Primary;
+                report.timeline = directive.timeline;
                 self.quorum = Some(directive.quorum.clone());
             }
             Step::Barrier => {
                 if let Order::Lead { barrier, .. } = directive.order {
-                    (report.barrier, report.position) = (position.map(|at| (barrier, at)), position);
+                    report.barrier = position.map(|at| (barrier, at));
+                    report.position = position;
                 }
                 self.quorum = Some(directive.quorum.clone());
             }
@@ -274,7 +288,8 @@ impl<R: Rules> Instance<R> {
             }
             Activity::Primary => {
                 report.position = sample.position.or(report.position);
-                (report.is_source, report.standbys) = (sample.is_source, sample.standbys);
+                report.is_source = sample.is_source;
+                report.standbys = sample.standbys;
             }
             Activity::Starting | Activity::Detached | Activity::Copying | Activity::Promoting => {}
         }

@@ -132,7 +132,9 @@ impl Notes {
             }
         }
         if step == Step::Promote {
-            (self.is_standby, self.led, self.doubt) = (false, Some(directive.timeline), None);
+            self.is_standby = false;
+            self.led = Some(directive.timeline);
+            self.doubt = None;
             self.followed = None;
         }
         if self.doubt.is_some() && matches!(step, Step::Follow | Step::Rewind) {

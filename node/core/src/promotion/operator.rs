@@ -129,7 +129,8 @@ impl ReplicaSet {
         }
         if !is_proven {
             self.avoid_unknown_timelines(context);
-            (self.quorum, self.next_quorum) = (Quorum::alone(id), None);
+            self.quorum = Quorum::alone(id);
+            self.next_quorum = None;
             self.members.values_mut().for_each(|member| member.synced = None);
         }
         let is_verified = self.is_verified(context, id);

@@ -69,7 +69,8 @@ impl State {
 
     /// P18: whether this is a primary with a failed `write` probe, and a failover would restore commits without losing one.
     pub(crate) fn has_healthy_standbys(&self, slot: &SlotId, set: &ReplicaSet) -> bool {
-        let (name, write) = (&slot.service, Probe::of(kind::WRITE, &slot.service));
+        let name = &slot.service;
+        let write = Probe::of(kind::WRITE, &slot.service);
         let outcome = |id: MemberId| self.probe(set.members.get(&id)?.node?, &write);
         if !set.is_primary(slot.index) || outcome(slot.index).is_none_or(|it| *it == Outcome::Passed) {
             return false;
@@ -178,7 +179,8 @@ impl State {
     }
 
     fn describe_probe(&self, node: NodeId, probe: &Probe) -> String {
-        let (kind, host) = (&probe.kind, self.name_of(node));
+        let kind = &probe.kind;
+        let host = self.name_of(node);
         match probe.peer {
             Some(peer) => format!("the {kind} probe from {host} to {}", self.name_of(peer)),
             None => format!("the {kind} probe on {host}"),

@@ -119,7 +119,8 @@ impl ReplicaSet {
 
     /// The quorum that the set should have with this primary.
     fn desired_quorum(&self, context: &Context, primary: MemberId) -> Quorum {
-        let (policy, current) = (context.policy, &self.quorum);
+        let policy = context.policy;
+        let current = &self.quorum;
         let belongs = |id: MemberId| current.members.contains(&id) || self.is_in_sync(context, id);
         let staying = self.members.iter().filter(|(id, member)| !member.is_retiring && belongs(**id));
         let mut members: BTreeSet<MemberId> = staying.map(|(id, _)| *id).chain([primary]).collect();

@@ -52,7 +52,8 @@ impl ReplicaSet {
                 && self.member_on(*node).is_none()
                 && let Some(member) = self.add_member(Some(*node)).and_then(|id| self.members.get_mut(&id))
             {
-                (member.read_only, member.down_since) = (Some(*delay), Some(context.now));
+                member.read_only = Some(*delay);
+                member.down_since = Some(context.now);
             }
         }
     }

@@ -44,7 +44,8 @@ impl ReplicaSet {
         if self.is_initialized() {
             let members = self.members.keys().copied().filter(|id| !self.is_read_only(*id));
             self.quorum = Quorum { members: members.collect(), confirmed_by: 0 };
-            (self.next_quorum, self.last_primary) = (None, None);
+            self.next_quorum = None;
+            self.last_primary = None;
             self.timeline = self.timeline.saturating_add(1);
         } else {
             self.seed = None;

@@ -172,13 +172,17 @@ impl Report {
 
     /// Removes the fields that agents below feature level 14 would not store.
     pub fn remove_level_14_fields(&mut self) {
-        (self.is_unverified, self.next_member) = (false, 0);
-        (self.delayed_since, self.upgrade, self.slots) = (None, None, None);
+        self.is_unverified = false;
+        self.next_member = 0;
+        self.delayed_since = None;
+        self.upgrade = None;
+        self.slots = None;
     }
 
     /// Removes the times that agents below feature level 15 would not store.
     pub fn remove_level_15_times(&mut self) {
-        (self.time_lags, self.last_commit) = (BTreeMap::new(), None);
+        self.time_lags = BTreeMap::new();
+        self.last_commit = None;
     }
 
     /// Whether a decision may depend on the difference from `old`. Other differences are recorded at intervals.
@@ -238,7 +242,9 @@ impl ReplicaSet {
         if report.reinit == member.reinit {
             member.reinit = 0;
         }
-        (member.report, member.generation, member.reported) = (report, generation, context.now);
+        member.report = report;
+        member.generation = generation;
+        member.reported = context.now;
         if is_new_copy && member.read_only.is_none() {
             // P7: the previous copy may have confirmed anything up to the primary's position of this moment.
             self.renew_barrier();
@@ -302,7 +308,8 @@ impl ReplicaSet {
     /// The report of a member's current placement, if its host has a session.
     #[must_use]
     pub fn live_report(&self, context: &Context, id: MemberId) -> Option<&Report> {
-        let (member, (generation, _)) = (self.members.get(&id)?, context.hosts.get(&id)?.placement?);
+        let member = self.members.get(&id)?;
+        let (generation, _) = context.hosts.get(&id)?.placement?;
         (member.generation == generation).then_some(&member.report)
     }
 
@@ -331,10 +338,11 @@ impl ReplicaSet {
 
     /// Updates which standbys are down, and which are in sync.
     pub(super) fn note_standbys<R: Rules>(&mut self, context: &Context) {
-        let (barrier, mut has_lost_one) = (self.barrier(), false);
+        let barrier = self.barrier();
+        let mut has_lost_one = false;
         for id in self.members.keys().copied().collect::<Vec<_>>() {
-            let (is_up, confirms) =
-                (self.is_primary(id) || self.is_streaming(context, id), self.is_in_quorum(id));
+            let is_up = self.is_primary(id) || self.is_streaming(context, id);
+            let confirms = self.is_in_quorum(id);
             let Some(member) = self.members.get_mut(&id) else { continue };
             has_lost_one |= confirms && !is_up && member.down_since.is_none();
             member.down_since = if is_up { None } else { member.down_since.or(Some(context.now)) };

@@ -106,7 +106,8 @@ impl ReplicaSet {
         self.slots.lost.retain(|_, since| context.now < since.plus(LOST_TIME));
         let reported = self.primary_report().and_then(|report| report.slots.as_ref());
         let (Some(primary), Some(reported)) = (self.primary(), reported) else { return };
-        let (member, logical) = (primary.member, reported.logical.clone());
+        let member = primary.member;
+        let logical = reported.logical.clone();
         let record = &mut self.slots;
         record.lost.retain(|name, _| !logical.contains_key(name));
         if record.timeline != self.timeline {
@@ -116,6 +117,7 @@ impl ReplicaSet {
             record.lost.extend(lost.iter().take(room).map(|name| (name.clone(), context.now)));
             changes.extend((!lost.is_empty()).then_some(Change::SlotsLost(member, lost)));
         }
-        (record.timeline, record.logical) = (self.timeline, logical);
+        record.timeline = self.timeline;
+        record.logical = logical;
     }
 }

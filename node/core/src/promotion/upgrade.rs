@@ -178,12 +178,16 @@ impl ReplicaSet {
             // P13: the number that the directives have carried meanwhile is now used up.
             self.next_member = self.next_member.saturating_add(1);
         }
-        (upgrade.stage, upgrade.failure) = (stage, failure);
-        (upgrade.request, upgrade.since) = (context.revision.0, context.now);
+        upgrade.stage = stage;
+        upgrade.failure = failure;
+        upgrade.request = context.revision.0;
+        upgrade.since = context.now;
         if stage.is_offline() {
-            (upgrade.timeline, upgrade.must_stop) = (self.timeline, true);
+            upgrade.timeline = self.timeline;
+            upgrade.must_stop = true;
             if let Some(primary) = self.primary_mut() {
-                (primary.is_open, primary.is_fork_confirmed) = (false, false);
+                primary.is_open = false;
+                primary.is_fork_confirmed = false;
             }
             self.renew_barrier();
         }
@@ -236,7 +240,8 @@ impl ReplicaSet {
             (Stage::Converting, Some(_), UpgradeResult::Failed) => (Stage::Failed, text),
             (Stage::Converting, Some(member), UpgradeResult::Done) => {
                 let report = report?;
-                (upgrade.converted, upgrade.baseline) = ((member, report.copy), report.baseline);
+                upgrade.converted = (member, report.copy);
+                upgrade.baseline = report.baseline;
                 upgrade.warnings.extend(text);
                 (Stage::Switching, None)
             }
@@ -266,7 +271,8 @@ impl ReplicaSet {
     /// The stage that follows the checks, once they have ended.
     fn result_of_checks(&mut self, context: &Context) -> Option<(Stage, Option<String>)> {
         let is_overdue = context.now >= self.upgrade.as_ref()?.since.plus(RESPONSE_TIME);
-        let (mut warnings, mut is_complete) = (Vec::new(), true);
+        let mut warnings = Vec::new();
+        let mut is_complete = true;
         for id in self.members.keys().copied().filter(|id| self.is_in_quorum(*id) || context.is_live(*id)) {
             let failure = match self.upgrade_report(context, id).map(|report| (report.result, &report.text)) {
                 Some((UpgradeResult::Done, text)) => {
@@ -300,23 +306,28 @@ impl ReplicaSet {
         let other_set = std::mem::replace(&mut upgrade.other_set, self.id.clone());
         if let Some(previous) = upgrade.previous.take() {
             // Neither the numbers of timelines nor those of members are used twice (P2, P11).
-            let (timeline, next_member, is_paused) = (self.timeline, self.next_member, self.is_paused);
+            let timeline = self.timeline;
+            let next_member = self.next_member;
+            let is_paused = self.is_paused;
             *self = Self { timeline: timeline.max(previous.timeline), next_member, is_paused, ..*previous };
         } else {
             upgrade.previous = Some(Box::new(self.clone()));
             // The converted data is the intact copy of the last primary (P5), and every other copy is new (P7).
             let (source, copy) = upgrade.converted;
             for (id, member) in &mut self.members {
-                (member.synced, member.reinit) = ((*id == source).then_some((copy, 0)), 0);
+                member.synced = (*id == source).then_some((copy, 0));
+                member.reinit = 0;
             }
             self.id = other_set;
             self.forks = vec![Fork { timeline: upgrade.timeline, parent: Position::default() }];
         }
         for member in self.members.values_mut() {
-            (member.report, member.generation) = (Report::default(), Generation::default());
+            member.report = Report::default();
+            member.generation = Generation::default();
         }
         self.phase = Phase::Electing(Election::new(ElectionCause::Restart, context.now));
-        (upgrade.switched, upgrade.must_stop) = (Generation(context.revision.0), false);
+        upgrade.switched = Generation(context.revision.0);
+        upgrade.must_stop = false;
         self.upgrade = Some(upgrade);
     }
 

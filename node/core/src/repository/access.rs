@@ -119,7 +119,8 @@ impl Keys {
     }
 
     fn access(&self, location: &Location, path: String, password: Redacted) -> Access {
-        let (access_key, secret_key) = (self.access_key.clone(), self.secret_key.clone());
+        let access_key = self.access_key.clone();
+        let secret_key = self.secret_key.clone();
         Access { location: location.clone(), path, access_key, secret_key, password }
     }
 }

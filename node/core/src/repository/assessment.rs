@@ -126,7 +126,8 @@ impl State {
     /// Assesses the backups of one service.
     #[must_use]
     pub fn assess_backups_of<'a>(&'a self, service: &'a ServiceName, now: Timestamp) -> Assessment<'a> {
-        let (mut window, mut gaps) = (None::<(Timestamp, Timestamp)>, Vec::new());
+        let mut window = None::<(Timestamp, Timestamp)>;
+        let mut gaps = Vec::new();
         for lineage in self.data_backups.lineages_of(service) {
             let Some((from, until)) = lineage.window else { continue };
             let is_continuous = lineage.spec.backup_method() == Some(Method::Postgres);

@@ -19,7 +19,8 @@ pub const WORKER_LIMIT: &str = "max_worker_processes";
 fn relocate(task: &mut TaskSpec, name: &ServiceName, port: u16) -> Result<(), String> {
     if let Driver::Postgres(postgres) = &mut task.driver {
         postgres.directories.tablespaces.iter_mut().for_each(|path| *path = format!("{path}-{name}"));
-        (postgres.data, postgres.port) = (format!("{}-{name}", postgres.data), port);
+        postgres.data = format!("{}-{name}", postgres.data);
+        postgres.port = port;
         (postgres.directories.wal, postgres.adopt) = Default::default();
         // A worker could act on the original, whose address it finds in the restored data.
         postgres.settings.parameters.retain(|name, _| !name.eq_ignore_ascii_case(WORKER_LIMIT));
@@ -31,8 +32,10 @@ fn relocate(task: &mut TaskSpec, name: &ServiceName, port: u16) -> Result<(), St
             .ok_or("a copy needs another port, and its command has no option --port; add that option")?;
         exec.command[at] =
             format!("{}{port}", exec.command[at].trim_end_matches(|c: char| c.is_ascii_digit()));
-        (exec.runtime_directory, exec.clean_up) = (None, None);
-        (role.data, role.adopt) = (format!("{}-{name}", role.data), None);
+        exec.runtime_directory = None;
+        exec.clean_up = None;
+        role.data = format!("{}-{name}", role.data);
+        role.adopt = None;
     }
     Ok(())
 }
@@ -70,7 +73,10 @@ impl State {
                 *task = TaskSpec { mounts: mounts.collect(), ..TaskSpec::new(task.name.clone(), driver) };
             }
             // Its files would replace those of the original.
-            (task.health, task.after, task.files, task.restart) = (None, None, Vec::new(), Restart::Always);
+            task.health = None;
+            task.after = None;
+            task.files = Vec::new();
+            task.restart = Restart::Always;
         }
         let mode = if original.mode.is_promotable() {
             Mode::Promotable(Replication::new(1))

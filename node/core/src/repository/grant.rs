@@ -71,7 +71,8 @@ impl State {
         }
         let (service, kind) = self.current_backup_job(&slot.service, node, generation)?;
         let spec = &self.services.get(service)?.spec;
-        let (data, lineage) = (data_source(self, spec, node), self.data_backups.open_lineage(service));
+        let data = data_source(self, spec, node);
+        let lineage = self.data_backups.open_lineage(service);
         let work = match kind {
             JobKind::Restore => return self.restore_grant(service, node, data),
             JobKind::Test => Work::Test(lineage?.backup.clone()?),
@@ -113,7 +114,8 @@ impl State {
     }
 
     fn lineage_grant(&self, service: &ServiceName, job: Option<(String, DataSource, Work)>) -> Option<Grant> {
-        let (repository, lineage) = (self.data_backups.enabled()?, self.data_backups.open_lineage(service)?);
+        let repository = self.data_backups.enabled()?;
+        let lineage = self.data_backups.open_lineage(service)?;
         Some(Grant {
             secret: SecretName::repository(),
             location: repository.location.clone(),

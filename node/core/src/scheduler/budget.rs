@@ -34,7 +34,8 @@ impl<'a> Budget<'a> {
 
     /// Like [`Self::new`]. `is_early` returns false after the first half of the time, or once the caller has disconnected.
     pub fn with_halfway_check(is_awaited: &'a dyn Fn() -> bool, is_early: &'a dyn Fn() -> bool) -> Self {
-        let (has_ended, details) = (Cell::new(false), Cell::new(MAX_DETAILS_BYTES));
+        let has_ended = Cell::new(false);
+        let details = Cell::new(MAX_DETAILS_BYTES);
         Self { is_awaited, is_early, has_ended, details, left_out: Cell::new(0) }
     }
 

@@ -293,7 +293,8 @@ pub(super) fn why_unplaced(context: &PlanContext<'_>, slot: &SlotId) -> String {
         return format!("its data is on {}, which cannot take it", context.name(own));
     }
     if let [first, second] = context.state.volume_hosts(&slot.service)[..] {
-        let (first, second) = (context.name(first), context.name(second));
+        let first = context.name(first);
+        let second = context.name(second);
         return format!("its volumes are on {first} and {second}, and neither can take it");
     }
     if let [only] = context.state.volume_hosts(&slot.service)[..] {
@@ -373,7 +374,8 @@ fn with_replacement(state: &State, slot: &SlotId) -> Option<(State, SlotId)> {
         return Some((trial, slot.clone()));
     }
     let mut set = state.replica_sets.get(&slot.service)?.as_ref().clone();
-    let (index, mut trial) = (set.add_member(None)?, state.clone());
+    let index = set.add_member(None)?;
+    let mut trial = state.clone();
     trial.replica_sets.insert(slot.service.clone(), Arc::new(set));
     Some((trial, SlotId { service: slot.service.clone(), index }))
 }
@@ -400,7 +402,8 @@ pub fn check_move(state: &State, slot: &SlotId, to: NodeId, now: Timestamp) -> R
     match query.refusals(&site).next() {
         None => Ok(()),
         Some(why) => {
-            let (slot, node) = (slot.clone(), site.node.name.clone());
+            let slot = slot.clone();
+            let node = site.node.name.clone();
             Err(Refusal::NotEligible { slot, node, why: why.to_string() })
         }
     }

@@ -204,7 +204,8 @@ fn kept(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
 }
 
 fn paths(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
-    let (service, version) = (query.fit.service, query.version);
+    let service = query.fit.service;
+    let version = query.version;
     let missing: Vec<_> = missing_paths(site, service, version).cloned().map(Refused::Missing).collect();
     if !missing.is_empty() || site.session.is_none_or(|session| session.has_probed_for(service)) {
         return missing;

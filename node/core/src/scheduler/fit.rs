@@ -261,7 +261,8 @@ impl<'a> Fit<'a> {
 
     /// The resources that are insufficient, given the load `used`. The instance's own share is excluded.
     fn lacks(&self, node: &Node, used: Load, is_counted: bool) -> Vec<Refused> {
-        let (needs, has) = (self.spec().resources, node.capacity());
+        let needs = self.spec().resources;
+        let has = node.capacity();
         let check = |resource, needs: u32, has: u32, used: u64| {
             let needs = u64::from(needs);
             let own = if is_counted { needs } else { 0 };

@@ -17,7 +17,8 @@ pub(super) fn partners(state: &State, service: &ServiceName) -> BTreeSet<Service
         return BTreeSet::new();
     }
     let mut named_by: BTreeMap<&ServiceName, Vec<&ServiceName>> = BTreeMap::new();
-    let (mut seen, mut open) = (BTreeSet::from([service]), vec![service]);
+    let mut seen = BTreeSet::from([service]);
+    let mut open = vec![service];
     while let Some(name) = open.pop() {
         let Some(declared) = state.services.get(name) else { continue };
         for next in &declared.spec.placement.with {
@@ -28,7 +29,8 @@ pub(super) fn partners(state: &State, service: &ServiceName) -> BTreeSet<Service
         }
     }
     // Of the reachable services, keep those from which this one is reachable.
-    let (mut group, mut open) = (BTreeSet::new(), vec![service]);
+    let mut group = BTreeSet::new();
+    let mut open = vec![service];
     while let Some(name) = open.pop() {
         for before in named_by.get(name).into_iter().flatten() {
             if *before != service && group.insert((*before).clone()) {
@@ -42,7 +44,8 @@ pub(super) fn partners(state: &State, service: &ServiceName) -> BTreeSet<Service
 /// Whether a service depends on another, directly or transitively: through `with`, or through `after` if that service is not
 /// running yet.
 pub(super) fn needs(context: &PlanContext<'_>, service: &ServiceName, other: &ServiceName) -> bool {
-    let (mut seen, mut open) = (BTreeSet::from([service]), vec![service]);
+    let mut seen = BTreeSet::from([service]);
+    let mut open = vec![service];
     while let Some(name) = open.pop() {
         let Some(declared) = context.state.services.get(name) else { continue };
         let placement = &declared.spec.placement;
@@ -61,7 +64,8 @@ pub(super) fn needs(context: &PlanContext<'_>, service: &ServiceName, other: &Se
 
 /// A service and all services that it names in `with` and `after`, directly or transitively.
 pub(crate) fn named_by<'a>(state: &'a State, service: &'a ServiceName) -> BTreeSet<&'a ServiceName> {
-    let (mut seen, mut open) = (BTreeSet::from([service]), vec![service]);
+    let mut seen = BTreeSet::from([service]);
+    let mut open = vec![service];
     while let Some(name) = open.pop() {
         let Some(declared) = state.services.get(name) else { continue };
         let placement = &declared.spec.placement;

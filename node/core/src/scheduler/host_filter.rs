@@ -11,8 +11,10 @@ use crate::state::node::Node;
 /// The first reason why a node could not take over an exclusive service, even if it ran nothing else. An image that is being
 /// pulled is no reason. `apply` calls this, so a change of the result needs a feature level.
 pub(crate) fn host_objection(state: &State, service: &ServiceName, node: &Node) -> Option<Refused> {
-    let (service, occupancy) = (state.services.get(service)?, Occupancy::empty(node));
-    let (fit, site) = (Fit::of(state, &occupancy, service, None, None), occupancy.site(state, node)?);
+    let service = state.services.get(service)?;
+    let occupancy = Occupancy::empty(node);
+    let fit = Fit::of(state, &occupancy, service, None, None);
+    let site = occupancy.site(state, node)?;
     let fence = service.spec.fence.filter(|fence| !state.can_fence(node.id, *fence)).map(Refused::NoFence);
     let paths = missing_paths(&site, service, service.current()).cloned().map(Refused::Missing);
     let is_unchecked = site.session.is_some_and(|session| !session.has_probed_for(service));

@@ -242,10 +242,12 @@ pub(super) fn lacks_replacement(
 /// The differences between two states, slot by slot, with each instance's previous and final node.
 pub(super) fn difference(before: &State, after: &State, now: Timestamp, budget: &Budget<'_>) -> Vec<Item> {
     // Both are sorted by slot.
-    let (mut old, mut new) = (before.slots.iter().peekable(), after.slots.iter().peekable());
+    let mut old = before.slots.iter().peekable();
+    let mut new = after.slots.iter().peekable();
     let mut items = Vec::new();
     // Needed only for unplaced instances.
-    let (mut context, mut last) = (None, None);
+    let mut context = None;
+    let mut last = None;
     let is_everywhere =
         |slot: &SlotId| after.services.get(&slot.service).is_some_and(|s| s.spec.mode == Mode::Everywhere);
     while let Some(slot) = old.peek().into_iter().chain(new.peek()).map(|(id, _)| *id).min() {

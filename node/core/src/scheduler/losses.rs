@@ -29,7 +29,8 @@ impl Losses {
     #[must_use]
     pub fn new(state: &State, lost: &BTreeSet<SessionId>, now: Timestamp) -> Self {
         let PlanContext { occupancy, work_queue, .. } = PlanContext::new(state, now);
-        let (before, after) = (state.clone(), state.clone());
+        let before = state.clone();
+        let after = state.clone();
         let mut losses = Self { before, now, after, occupancy, work_queue, is_guess: false };
         losses.close_to_all(lost);
         losses

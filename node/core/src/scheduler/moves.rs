@@ -164,7 +164,8 @@ pub(super) fn leave_violated(context: &mut PlanContext<'_>) {
 /// The instances that violate their placement constraints, lowest priority first. If there are any, the result includes the
 /// instances that may have to follow them.
 fn violated(context: &PlanContext<'_>) -> Vec<(SlotId, bool)> {
-    let (mut found, mut is_any) = (Vec::new(), false);
+    let mut found = Vec::new();
+    let mut is_any = false;
     // The service of the previous slot, with its constraints.
     let mut last: Option<(&Arc<Service>, Option<Fit<'_>>)> = None;
     for (service, id, slot) in context.state.slots_with_services() {
@@ -290,7 +291,8 @@ fn is_steady(context: &PlanContext<'_>, slot: &SlotId) -> bool {
 
 /// The best other node, if it has both a higher preference weight and a higher total score.
 fn preferred(context: &PlanContext<'_>, slot: &SlotId, from: NodeId) -> Option<Choice> {
-    let (service, here) = (context.service(&slot.service)?, context.site(from)?);
+    let service = context.service(&slot.service)?;
+    let here = context.site(from)?;
     let preferences = Preferences::of(context, &service.spec.placement.prefer);
     let least = preferences.weight(here.at);
     if !context

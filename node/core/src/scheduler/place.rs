@@ -28,12 +28,14 @@ pub(super) fn place_vacant_exclusive(context: &mut PlanContext<'_>) {
 fn place_each(context: &mut PlanContext<'_>, counts: impl Fn(&Service) -> bool) {
     context.forget_kept();
     // The services that could not be placed since the last step, newest first.
-    let (mut victims, mut refused) = (None, Vec::<Arc<Service>>::new());
+    let mut victims = None;
+    let mut refused = Vec::<Arc<Service>>::new();
     for slot in context.work_queue.by_importance(context, true) {
         let Some(service) = context.service(&slot.service).filter(|service| counts(service)) else {
             continue;
         };
-        let (steps, is_alike) = (context.steps(), is_interchangeable(context, &service, &slot));
+        let steps = context.steps();
+        let is_alike = is_interchangeable(context, &service, &slot);
         if is_alike && refused.iter().any(|other| has_same_constraints(context, &other.spec, &service.spec)) {
             continue;
         }

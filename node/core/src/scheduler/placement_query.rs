@@ -157,7 +157,8 @@ impl<'a> PlacementQuery<'a> {
         if !self.missing.is_empty() {
             return None;
         }
-        let (mut eligible, mut best) = (0, None);
+        let mut eligible = 0;
+        let mut best = None;
         let filters = self.filters();
         for site in
             self.sites().filter(|site| is_considered(site.node.id) && self.is_taken_by(site, &filters))

@@ -191,7 +191,8 @@ fn offer(
     victims: &Victims,
     priority: u32,
 ) -> Option<Offer> {
-    let (record, here) = (context.node(node)?, victims.by_node.get(&node)?);
+    let record = context.node(node)?;
+    let here = victims.by_node.get(&node)?;
     let mut occupancy = context.occupancy.only(node);
     let fits = |occupancy: &Occupancy| {
         let fit = Fit::new(&context.state, occupancy, slot, None);

@@ -110,7 +110,8 @@ pub(super) fn follow_ingress(context: &mut PlanContext<'_>) {
 }
 
 fn working_ingress(context: &PlanContext<'_>, slot: &SlotId, from: &Placement) -> Option<Choice> {
-    let (service, probe) = (context.service(&slot.service)?, Probe::of_host(kind::INGRESS));
+    let service = context.service(&slot.service)?;
+    let probe = Probe::of_host(kind::INGRESS);
     context.state.site_address_fault(from.node)?;
     let is_target = |node: NodeId| {
         context.state.probe(node, &probe) == Some(&Outcome::Passed)

@@ -160,7 +160,8 @@ fn replacement_first(
         ..PlacementQuery::new(context, slot, Purpose::Improve(from.node))?
     };
     let choice = query.choose()?;
-    let (here, there) = (context.site(from.node)?.at, context.site(choice.target.node)?.at);
+    let here = context.site(from.node)?.at;
+    let there = context.site(choice.target.node)?.at;
     // No port keeps two workers apart.
     if service.spec.is_worker() && context.siblings(slot).get(there).is_some_and(|count| *count > 0) {
         return None;

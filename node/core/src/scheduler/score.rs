@@ -150,8 +150,10 @@ impl PlacementQuery<'_> {
 
     /// The cost of the node's utilisation, including this instance.
     fn in_use(&self, site: &Site<'_>) -> i64 {
-        let (needs, has) = (self.spec().resources, site.node.capacity());
-        let (busy, new) = (site.host.settled, self.new_there(site));
+        let needs = self.spec().resources;
+        let has = site.node.capacity();
+        let busy = site.host.settled;
+        let new = self.new_there(site);
         let share = |used: u64, needs: u32, has: u32| {
             (used + new * u64::from(needs))
                 .saturating_mul(1000)

@@ -48,8 +48,8 @@ fn changes_after_loss(
     }
     let then = now.plus(longest_replace_after(state));
     let settled = settle(after, then, budget);
-    let (mut items, members) =
-        (difference(state, &settled, then, budget), replicas::after_loss(state, lost, now));
+    let mut items = difference(state, &settled, then, budget);
+    let members = replicas::after_loss(state, lost, now);
     items.retain(|item| members.iter().all(|member| member.instance != item.instance));
     items.iter_mut().for_each(review);
     items.extend(members);
@@ -71,7 +71,8 @@ fn reject_failing_target(state: &State, item: &mut Item) {
     let Some(from) = id(&item.node) else { return };
     if let Some(why) = failed_probe(state, &service.spec, Some(from), to) {
         item.reason = format!("no working node can take it: {} {why}", state.name_of(to));
-        (item.action, item.to) = (ItemAction::Unplaced, None);
+        item.action = ItemAction::Unplaced;
+        item.to = None;
     }
 }
 
@@ -156,7 +157,8 @@ pub fn plan_for_services(
     let put = Command::PutServices { services: specs.to_vec(), if_revision: None };
     run(&mut after, put, now).reply?;
     // Hosts have not probed the new requirements yet, so assume that they are met.
-    let (sessions, looked) = (after.sessions.keys().copied().collect::<Vec<_>>(), after.revision);
+    let sessions = after.sessions.keys().copied().collect::<Vec<_>>();
+    let looked = after.revision;
     for session in sessions {
         if let Some(session) = after.sessions.get_mut(&session) {
             session.looked = looked;
@@ -340,7 +342,10 @@ pub fn reports(state: &State) -> Vec<Command> {
 /// [`reports`] for one slot.
 pub(super) fn reports_of(state: &State, slot: &SlotId, entry: &Slot) -> Vec<Command> {
     let report = |p: &Placement| {
-        let (slot, node, session, generation) = (slot.clone(), p.node, p.session, p.generation);
+        let slot = slot.clone();
+        let node = p.node;
+        let session = p.session;
+        let generation = p.generation;
         match p.phase {
             Phase::Revoking { .. } => {
                 let guard_boot = state.session_of(node).map(|session| session.guard_boot);
@@ -348,8 +353,10 @@ pub(super) fn reports_of(state: &State, slot: &SlotId, entry: &Slot) -> Vec<Comm
                 Some(Command::Stopped(Stopped { slot, node, session, generation, guard_boot, why }))
             }
             Phase::Active if !p.is_running() => {
-                let (state, restarts) = (InstanceState::Running, p.observed.restarts);
-                let (message, restarted_for) = (None, None);
+                let state = InstanceState::Running;
+                let restarts = p.observed.restarts;
+                let message = None;
+                let restarted_for = None;
                 Some(Command::Observe(Observation {
                     slot,
                     node,

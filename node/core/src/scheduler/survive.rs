@@ -49,7 +49,9 @@ pub fn survive(state: &State, count: usize, now: Timestamp, budget: &Budget<'_>)
     alive.sort_by_key(|n| (Reverse(rest.held.get(n).map_or(0, Vec::len)), *n));
     let mut combinations = Combinations::of(alive.len(), count.min(alive.len()));
     let most = if count == 1 { usize::MAX } else { MAX_COMBINATIONS };
-    let (mut worst, mut tried, mut complete) = (None, 0, true);
+    let mut worst = None;
+    let mut tried = 0;
+    let mut complete = true;
     while let Some(picked) = combinations.next() {
         if tried >= most || !search.lasts() {
             complete = false;
@@ -135,7 +137,8 @@ impl Rest {
         for session in lost.iter().filter_map(|node| after.nodes.get(node)?.session).collect::<Vec<_>>() {
             after = after.without_host_of(session);
         }
-        let (mut occupancy, mut work_queue) = (self.occupancy.clone(), self.work_queue.clone());
+        let mut occupancy = self.occupancy.clone();
+        let mut work_queue = self.work_queue.clone();
         let touched = lost.iter().filter_map(|node| self.held.get(node)).flatten();
         for slot in touched.collect::<BTreeSet<_>>() {
             charge(&mut occupancy, &self.state, slot, false);
@@ -199,7 +202,8 @@ impl Rest {
     /// Equivalent to [`damage`] of the difference between the states, without building its descriptions. Promotable and pinned
     /// services are assessed separately.
     fn compare(&self, after: &State, touched: &BTreeSet<SlotId>) -> Damage {
-        let (mut unplaced, mut changed) = (0, 0);
+        let mut unplaced = 0;
+        let mut changed = 0;
         for slot in touched.iter().filter(|slot| !self.state.stays_with_data(&slot.service)) {
             let was = self.state.slots.get(slot).and_then(|entry| entry.current());
             match after.slots.get(slot).and_then(|entry| entry.current()) {

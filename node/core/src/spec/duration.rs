@@ -45,7 +45,9 @@ impl FromStr for Time {
     fn from_str(text: &str) -> Result<Self, TimeError> {
         let form = || TimeError::Form(text.to_owned());
         let too_long = || TimeError::TooLong(text.to_owned());
-        let (mut rest, mut units, mut total_ms) = (text, &UNITS[..], 0u64);
+        let mut rest = text;
+        let mut units = &UNITS[..];
+        let mut total_ms = 0u64;
         if rest.is_empty() {
             return Err(form());
         }
@@ -61,7 +63,8 @@ impl FromStr for Time {
             let number: u64 = number.parse().map_err(|_| too_long())?;
             let ms = number.checked_mul(units[at].1).ok_or_else(too_long)?;
             total_ms = total_ms.checked_add(ms).ok_or_else(too_long)?;
-            (rest, units) = (after, &units[at + 1..]);
+            rest = after;
+            units = &units[at + 1..];
         }
         Ok(Self(Duration::from_millis(total_ms)))
     }
@@ -89,7 +92,8 @@ impl FromStr for TimeRange {
     fn from_str(text: &str) -> Result<Self, TimeError> {
         let form = || TimeError::Range(text.to_owned());
         let (min, max) = text.split_once("..").ok_or_else(form)?;
-        let (min, max) = (min.trim().parse()?, max.trim().parse()?);
+        let min = min.trim().parse()?;
+        let max = max.trim().parse()?;
         if min <= max { Ok(Self { min, max }) } else { Err(form()) }
     }
 }

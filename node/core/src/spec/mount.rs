@@ -162,7 +162,8 @@ pub fn with_holders(spec: &Arc<ServiceSpec>) -> Arc<ServiceSpec> {
     if spec.tasks.iter().all(|task| task.mounts.is_empty()) {
         return Arc::clone(spec);
     }
-    let (mut tasks, mut held) = (Vec::new(), Vec::<Mount>::new());
+    let mut tasks = Vec::new();
+    let mut held = Vec::<Mount>::new();
     for task in &spec.tasks {
         for mount in task.mounts.iter().map(|mount| mount.held(spec)) {
             if !held.contains(&mount) {

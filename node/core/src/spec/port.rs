@@ -72,7 +72,8 @@ impl PortSpec {
     /// A port that is not published.
     #[must_use]
     pub fn new(name: &str, port: u16) -> Self {
-        let (name, served_by) = (name.to_owned(), ServedBy::default());
+        let name = name.to_owned();
+        let served_by = ServedBy::default();
         Self {
             name,
             port,

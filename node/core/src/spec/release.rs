@@ -54,15 +54,19 @@ impl ServiceSpec {
 
 /// The task with its release command, and without the settings that would collide with an instance on the same host.
 fn job_task(task: &TaskSpec) -> Option<TaskSpec> {
-    let (command, mut driver) = (task.release.clone()?, task.driver.clone());
+    let command = task.release.clone()?;
+    let mut driver = task.driver.clone();
     if let Driver::Exec(exec) = &mut driver {
-        (exec.command, exec.clean_up, exec.reload) = (command, None, None);
+        exec.command = command;
+        exec.clean_up = None;
+        exec.reload = None;
     } else if let Driver::Container(container) = &mut driver {
         container.command = command;
         container.ports.clear();
         container.options.aliases.clear();
         for attachment in container.options.networks.values_mut() {
-            (attachment.address, attachment.subnet) = (None, None);
+            attachment.address = None;
+            attachment.subnet = None;
         }
     } else {
         return None;

@@ -166,7 +166,8 @@ impl State {
         }
         // Describe the command first, because applying it may remove the objects that it names.
         let act = Act::of(self, &proposal.actor, &proposal.command);
-        let (tables, rules) = (self.tables(), self.features);
+        let tables = self.tables();
+        let rules = self.features;
         let mut events = Vec::new();
         let services = (!self.failovers.open.is_empty()).then(|| self.services.clone());
         let applied = self.dispatch(&proposal.command, &mut events);

@@ -82,7 +82,8 @@ impl Crashes {
             crashes.up_since = crashes.up_since.or(Some(now));
         }
         if new > 0 || report.is_final {
-            (crashes.count, crashes.node) = (crashes.count.saturating_add(new), report.node);
+            crashes.count = crashes.count.saturating_add(new);
+            crashes.node = report.node;
             if let Some(cause) = report.cause {
                 cause.clone_into(&mut crashes.message);
             }
@@ -97,7 +98,10 @@ impl Crashes {
     fn of_last_placement(slot: &Slot) -> Option<Self> {
         if let Some(placement) = slot.current() {
             let Observed { state, since, restarts, message } = &placement.observed;
-            let (node, state, restarts, cause) = (placement.node, *state, *restarts, message.as_deref());
+            let node = placement.node;
+            let state = *state;
+            let restarts = *restarts;
+            let cause = message.as_deref();
             // The count covers the whole life of the placement, so the restarts may be long ago.
             let are_rare = since.since(placement.since) >= STABLE_AT_MOST.saturating_mul(restarts);
             if placement.phase != Phase::Active
@@ -150,7 +154,8 @@ impl State {
         if !self.has_features(features::LEVEL_15_PROBES) || self.job(&id.service).is_some() {
             return;
         }
-        let (known, now) = (crashes_of(before.state, before.restarts), self.now);
+        let known = crashes_of(before.state, before.restarts);
+        let now = self.now;
         if let Some(slot) = self.slots.get_mut(id) {
             slot.crashes =
                 Crashes::after(slot.crashes.take().map(|it| *it), known, report, now).map(Box::new);

@@ -151,7 +151,8 @@ impl State {
 
     /// All placements of a service, ready or not, in the order of their slots.
     pub fn endpoints<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = Endpoint<'a>> {
-        let (service, set) = (self.services.get(name), self.replica_sets.get(name));
+        let service = self.services.get(name);
+        let set = self.replica_sets.get(name);
         let placements =
             self.slots_of(name).flat_map(|(id, slot)| slot.placements.iter().map(move |p| (id, p)));
         placements.filter_map(move |(slot, placement)| {
@@ -173,7 +174,8 @@ impl State {
             let update =
                 placement.update.as_ref().filter(|it| it.keeps_clients && placement.phase == Phase::Active);
             let is_last_resort = (fails_check || update.is_some()) && !service?.spec.mode.is_promotable();
-            let (generation, assigned) = (placement.generation, &placement.ports);
+            let generation = placement.generation;
+            let assigned = &placement.ports;
             Some(Endpoint {
                 slot,
                 generation,

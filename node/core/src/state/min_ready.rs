@@ -72,7 +72,9 @@ impl State {
     ) -> Option<String> {
         let service = self.services.get(name).filter(|service| service.wanted)?;
         let required = usize::try_from(service.spec.min_ready?).unwrap_or(usize::MAX);
-        let (mut ready, mut starting, mut is_lowered) = (0, 0, false);
+        let mut ready = 0;
+        let mut starting = 0;
+        let mut is_lowered = false;
         let mut not_ready = Vec::new();
         for (id, slot) in self.slots_of(name) {
             let remaining = || slot.placements.iter().filter(|p| !stops(id, p));

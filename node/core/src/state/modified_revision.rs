@@ -61,7 +61,8 @@ impl State {
 
     /// Records the services and nodes that the current entry modified.
     pub(super) fn mark_modified(&mut self, before: Option<&Tables>) {
-        let (mut services, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+        let mut services = BTreeSet::new();
+        let mut nodes = BTreeSet::new();
         if let Some(before) = before {
             nodes.extend(before.nodes.diff(&self.nodes).map(|change| *sides(&change).0));
             for change in before.sessions.diff(&self.sessions) {

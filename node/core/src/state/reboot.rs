@@ -66,7 +66,8 @@ impl State {
     #[must_use]
     pub fn reboot_stage(&self, node: &Node, now: Timestamp) -> Option<RebootStage> {
         let reboot = node.reboot?;
-        let (age, guard_boot) = (now.since(reboot.since), self.guard_boot_of(node.id));
+        let age = now.since(reboot.since);
+        let guard_boot = self.guard_boot_of(node.id);
         match reboot.stage {
             RebootStage::Waiting => (age < MAX_WAIT + ABANDONED_AFTER && guard_boot == reboot.guard_boot)
                 .then_some(RebootStage::Waiting),

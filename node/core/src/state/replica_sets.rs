@@ -43,7 +43,8 @@ impl State {
     /// The set of a promotable service, with its inputs at `now`.
     #[must_use]
     pub fn replica_set(&self, name: &ServiceName, now: Timestamp) -> Option<(&ReplicaSet, Context)> {
-        let (set, service) = (self.replica_sets.get(name)?, self.services.get(name)?);
+        let set = self.replica_sets.get(name)?;
+        let service = self.services.get(name)?;
         let Mode::Promotable(policy) = service.spec.mode else { return None };
         let failed = self.failed_replica_probes(name, set);
         let hosts = set.members.iter().filter_map(|(id, member)| {
@@ -150,7 +151,8 @@ impl State {
     /// The directive for an instance of a promotable service.
     #[must_use]
     pub fn directive(&self, slot: &SlotId) -> Option<Directive> {
-        let (set, service) = (self.replica_sets.get(&slot.service)?, self.services.get(&slot.service)?);
+        let set = self.replica_sets.get(&slot.service)?;
+        let service = self.services.get(&slot.service)?;
         let adopts =
             service.spec.adopted_node().is_some() || self.restored_node(&slot.service, set).is_some();
         let mut directive = set.directive(self.revision, slot.index, adopts)?;

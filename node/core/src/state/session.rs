@@ -106,7 +106,8 @@ impl Session {
     /// The session as voters and the failure detector track it.
     #[must_use]
     pub fn tracked(&self) -> OpenSession {
-        let (ttl_ms, terms) = (self.timing.lease_ttl_ms, self.terms);
+        let ttl_ms = self.timing.lease_ttl_ms;
+        let terms = self.terms;
         OpenSession { session: self.id, node: self.node, ttl_ms, terms, reopens: self.reopens }
     }
 
@@ -129,7 +130,8 @@ impl Session {
         let paths = self.lacks(version.spec).filter(|path| !matches!(path, HostPath::Image(_)));
         let containers = version.spec.containers().filter(|_| !self.missing.is_empty());
         paths.chain(containers.filter_map(move |container| {
-            let (reference, engine) = (version.reference(container), container.engine);
+            let reference = version.reference(container);
+            let engine = container.engine;
             self.missing.iter().find(|report| {
                 is_about(report, &reference, engine)
                     || (reports_tag && is_about(report, &container.image, engine))

@@ -82,7 +82,8 @@ impl<'a> Choice<'a> {
         let Some(pool) = self.state.volumes.pools.get(&node.id) else {
             return Some("has not reported its volume pool yet".to_owned());
         };
-        let (free, needed) = (self.free_bytes(node.id), self.set.bytes());
+        let free = self.free_bytes(node.id);
+        let needed = self.set.bytes();
         if let Some(error) = &pool.error {
             Some(format!("cannot store volumes: {error}"))
         } else if pool.endpoint.is_none() {
@@ -91,7 +92,8 @@ impl<'a> Choice<'a> {
         {
             Some("has no mkfs.xfs; install xfsprogs".to_owned())
         } else if free < needed {
-            let (free, needed) = (Size(free >> 20 << 20), Size(needed));
+            let free = Size(free >> 20 << 20);
+            let needed = Size(needed);
             Some(format!("has {free} free in the pool {}, but the volumes need {needed}", pool.location))
         } else {
             None
@@ -175,7 +177,8 @@ impl<'a> Choice<'a> {
         if self.awaits_reports() {
             return None;
         }
-        let (source, nodes) = (self.state.import_node(self.service), self.ranked(None));
+        let source = self.state.import_node(self.service);
+        let nodes = self.ranked(None);
         if source.is_none() && self.state.unrecorded_data(self.service).is_some() {
             return None;
         }

@@ -118,7 +118,9 @@ impl State {
     /// V12.
     fn restore_objection(&self, spec: &ServiceSpec, set: &VolumeSet, node: NodeId) -> Option<Objection> {
         spec.volumes.iter().find_map(|declared| {
-            let (snapshot, service, volume) = (set.volume(&declared.name)?.snapshot?, &spec.name, &declared.name);
+            let snapshot = set.volume(&declared.name)?.snapshot?;
+            let service = &spec.name;
+            let volume = &declared.name;
             match snapshot.restore? {
                 Restore::Unknown => lasting(format!(
                     "has a volume whose restore may be unfinished after the recovery of the cluster; repeat it with 'musterctl \
@@ -160,7 +162,8 @@ impl State {
         let Some(peer) = set.peer_of(own.id.node).map(|peer| peer.id.node) else {
             return pending("is creating the volumes");
         };
-        let (other, port) = (self.name_of(peer), set.port());
+        let other = self.name_of(peer);
+        let port = set.port();
         if self.session_of(peer).is_none() {
             lasting(format!("waits for {other}, which is lost, to create its copy of the volumes"))
         } else if self.fresh_report(own).is_some_and(|report| report.seen.link == Link::Connecting) {
@@ -213,9 +216,11 @@ impl State {
     }
 
     fn copy_objection(&self, spec: &ServiceSpec, set: &VolumeSet, copy: &VolumeCopy) -> Option<Objection> {
-        let (node, service) = (copy.id.node, &spec.name);
+        let node = copy.id.node;
+        let service = &spec.name;
         let Some(peer) = set.peer_of(node) else { return self.single_copy_objection(service, set, copy) };
-        let (name, other) = (self.name_of(node), self.name_of(peer.id.node));
+        let name = self.name_of(node);
+        let other = self.name_of(peer.id.node);
         let remedy =
             format!("if {other} is lost for good, see 'musterctl volume promote {service} --node {name}'");
         let report = self.fresh_report(copy);

@@ -170,7 +170,8 @@ impl VolumeSet {
         }
         self.keep_only(node, now);
         self.cancel_restores(node);
-        (self.forced, self.moving) = (Some(node), None);
+        self.forced = Some(node);
+        self.moving = None;
     }
 
     pub(crate) fn keep_only(&mut self, node: NodeId, now: Timestamp) {
@@ -207,7 +208,8 @@ impl VolumeSet {
         let is_compared = !peer_is_current && (peer_agrees || !R::COMPARISON_NEEDS_BOTH);
         if seen.is_in_sync() && (is_current || is_compared) && !self.has_rollback() {
             self.copies.iter_mut().for_each(|copy| copy.stale_since = None);
-            (self.is_initialized, self.forced) = (true, None);
+            self.is_initialized = true;
+            self.forced = None;
         } else if is_placed && seen.is_primary && is_current {
             // DRBD continues without its handler in these two cases. V5 keeps them safe; the record only improves placement.
             if peer_is_current && seen.disk == Disk::UpToDate && seen.peer_disk.is_behind() {
@@ -235,7 +237,8 @@ impl VolumeSet {
         let own = self.copies.iter_mut().find(|copy| copy.id.node == node && !copy.is_rolled_back);
         let Some(own) = own.filter(|_| self.forced != Some(node)) else { return };
         (own.is_rolled_back, own.stale_since) = (true, own.stale_since.or(Some(now)));
-        (self.moving, self.verifying) = (None, None);
+        self.moving = None;
+        self.verifying = None;
         self.epoch = self.epoch.saturating_add(1);
     }
 
@@ -290,7 +293,9 @@ impl VolumeSet {
         for volume in &mut self.volumes {
             volume.snapshot.take_if(|snapshot| snapshot.node == from);
         }
-        (self.moving, self.verifying, self.verified) = (None, None, None);
+        self.moving = None;
+        self.verifying = None;
+        self.verified = None;
         self.epoch = self.epoch.saturating_add(1);
         Ok(())
     }
@@ -320,7 +325,9 @@ impl VolumeSet {
             return;
         }
         for copy in &mut self.copies {
-            (copy.stale_since, copy.is_allocated, copy.report) = (Some(now), true, None);
+            copy.stale_since = Some(now);
+            copy.is_allocated = true;
+            copy.report = None;
         }
         for volume in &mut self.volumes {
             if volume.pending_since.is_some() {
@@ -333,7 +340,10 @@ impl VolumeSet {
         for snapshot in self.volumes.iter_mut().filter_map(|volume| volume.snapshot.as_mut()) {
             snapshot.restore = snapshot.restore.map(|_| Restore::Unknown);
         }
-        (self.is_initialized, self.forced, self.moving, self.verifying) = (true, None, None, None);
+        self.is_initialized = true;
+        self.forced = None;
+        self.moving = None;
+        self.verifying = None;
         self.epoch = self.epoch.saturating_add(1);
     }
 }

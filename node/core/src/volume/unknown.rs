@@ -110,7 +110,8 @@ impl State {
     #[must_use]
     pub fn newer_unknown_copy(&self, service: &ServiceName, node: NodeId) -> Option<String> {
         let found = self.unknown_copies(service);
-        let (newest, mut own) = (newest(&found)?, found.iter().filter(|copy| copy.node == node).peekable());
+        let newest = newest(&found)?;
+        let mut own = found.iter().filter(|copy| copy.node == node).peekable();
         (own.peek().is_some() && own.all(|copy| !copy.covers(newest))).then(|| self.place_of_copy(newest))
     }
 }

@@ -53,7 +53,8 @@ impl<R: Rules> HostLease<R> {
             effect.list_adopted = true;
         }
         effect.targets_changed = self.list_targets();
-        let (list, offers) = (&self.grant.list, &self.offers);
+        let list = &self.grant.list;
+        let offers = &self.offers;
         self.votes.retain(|voter| is_named(list, offers, voter));
     }
 
@@ -109,7 +110,8 @@ impl<R: Rules> HostLease<R> {
         let differs = (heartbeat_ms, kill_budget_ms) != (self.grant.heartbeat_ms, self.grant.kill_budget_ms);
         let adopts = differs && !reached(now.plus_ms(room_ms), deadline);
         if adopts {
-            (self.grant.heartbeat_ms, self.grant.kill_budget_ms) = (heartbeat_ms, kill_budget_ms);
+            self.grant.heartbeat_ms = heartbeat_ms;
+            self.grant.kill_budget_ms = kill_budget_ms;
         }
         adopts
     }

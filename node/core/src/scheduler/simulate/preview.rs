@@ -27,7 +27,8 @@ pub fn preview(
     }
     let mut items: Vec<Item> =
         after.replica_sets.keys().filter_map(|it| switchover(state, &after, it)).collect();
-    let (before, settled) = (settle(state.clone(), now, budget), settle(after.clone(), now, budget));
+    let before = settle(state.clone(), now, budget);
+    let settled = settle(after.clone(), now, budget);
     items.extend(
         difference(&before, &settled, now, budget).into_iter().filter(|it| it.action != ItemAction::Keep),
     );
@@ -73,7 +74,8 @@ fn switchover(before: &State, after: &State, service: &ServiceName) -> Option<It
 }
 
 fn item(slot: SlotId, action: ItemAction, node: String, to: String, reason: &str) -> Item {
-    let (service, reason) = (slot.service.clone(), reason.to_owned());
+    let service = slot.service.clone();
+    let reason = reason.to_owned();
     Item {
         service,
         instance: Some(slot),

@@ -67,7 +67,8 @@ fn lost_pinned(state: &State, spec: &ServiceSpec, lost: &[NodeId]) -> Vec<Item> 
 
 fn lost_member(state: &State, slot: SlotId, lost: &[NodeId], now: Timestamp) -> Option<Item> {
     let assessment = Assessment::of(state, &slot.service, now)?;
-    let (set, context) = (assessment.set, &assessment.context);
+    let set = assessment.set;
+    let context = &assessment.context;
     let node = set.members.get(&slot.index)?.node?;
     let outage = assessment.outage_after_loss(|node| lost.contains(&node));
     let (action, to, reason) = match outage {
@@ -90,7 +91,8 @@ fn lost_member(state: &State, slot: SlotId, lost: &[NodeId], now: Timestamp) -> 
         }
         None => (ItemAction::Keep, None, "the service keeps committing without this standby".to_owned()),
     };
-    let (service, node) = (slot.service.clone(), Some(state.name_of(node)));
+    let service = slot.service.clone();
+    let node = Some(state.name_of(node));
     Some(Item { service, instance: Some(slot), node, to, action, reason, refusals: Vec::new() })
 }
 

@@ -107,7 +107,8 @@ impl ClaimSpec {
             Some(known) => known.programs.iter().map(|name| HostPath::Exists((*name).to_owned())).collect(),
             None => vec![HostPath::Exists(provider.clone())],
         };
-        let (secrets, hosts) = (BTreeMap::new(), BTreeMap::new());
+        let secrets = BTreeMap::new();
+        let hosts = BTreeMap::new();
         Self { provider, env, secrets, hosts, call_timeout: DEFAULT_LIMIT, start_wait: DEFAULT_LIMIT, needs }
     }
 

@@ -118,7 +118,8 @@ impl VipSpec {
 
     fn check_prefix_length(&self, at: &str) -> Result<(), SpecError> {
         let Some(length) = self.prefix_length else { return Ok(()) };
-        let (at, longest) = (format!("{at}.prefix_length"), if self.address.is_ipv4() { 32 } else { 128 });
+        let at = format!("{at}.prefix_length");
+        let longest = if self.address.is_ipv4() { 32 } else { 128 };
         if !(1..=longest).contains(&length) {
             return Err(wrong(
                 at,

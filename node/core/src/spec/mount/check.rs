@@ -52,7 +52,8 @@ fn shared_part<'a>(one: &'a Mount, other: &Mount) -> &'a str {
 }
 
 fn check_one(mount: &Mount, at: &str) -> Result<(), SpecError> {
-    let (path, device) = (mount.path.as_str(), mount.device.as_str());
+    let path = mount.path.as_str();
+    let device = mount.device.as_str();
     let is_plain = path.starts_with('/') && !path.split('/').any(|part| part == "." || part == "..");
     if !is_plain || path.ends_with('/') && path != "/" {
         let problem = format!("'{path}' is not a normalized absolute path");
@@ -200,7 +201,9 @@ pub(in crate::spec) fn check_volumes(spec: &ServiceSpec) -> Result<(), SpecError
 /// The remedy, if a volume bypasses this mount.
 fn misses(spec: &ServiceSpec, task: &TaskSpec, volume: &str, mount: &Mount) -> Option<&'static str> {
     let mut parts = volume.split(':');
-    let (source, target, path) = (parts.next()?, Path::new(parts.next()?), Path::new(&mount.path));
+    let source = parts.next()?;
+    let target = Path::new(parts.next()?);
+    let path = Path::new(&mount.path);
     if task.mounts.iter().any(|own| own.covers(source)) {
         None
     } else if !task.mounts.contains(mount) {

@@ -99,7 +99,8 @@ impl Restricted<'_> {
     }
 
     fn by_published_port(&self, other: &PortSpec) -> Option<String> {
-        let (publish, url) = (other.publish?, self.url(root(self.route))?);
+        let publish = other.publish?;
+        let url = self.url(root(self.route))?;
         Some(format!(
             "{url} is restricted by port {}, but port {} publishes the same application on port {publish} without a \
              restriction; remove publish",
@@ -111,8 +112,10 @@ impl Restricted<'_> {
         let route = other.route.as_ref()?;
         let weakness = weakness(&self.route.rules, &route.rules)?;
         let common = deeper_root(self.route, route)?;
-        let (restricted_url, path) = (self.url(common)?, request_path(route, common));
-        let (mut open, mut diverted) = (Vec::new(), Vec::new());
+        let restricted_url = self.url(common)?;
+        let path = request_path(route, common);
+        let mut open = Vec::new();
+        let mut diverted = Vec::new();
         for host in served_hosts(route) {
             let selected = self.table.select(host, &path)?;
             if *selected.path == route.path {

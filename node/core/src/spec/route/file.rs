@@ -137,7 +137,8 @@ pub(in crate::spec) fn read(port: &str, entry: &PortEntry) -> Result<Option<Rout
         access_log: entry.access_log,
         http2: entry.http2,
     };
-    let (path, certificate) = (entry.path.as_deref(), entry.certificate.as_ref());
+    let path = entry.path.as_deref();
+    let certificate = entry.certificate.as_ref();
     let Some(hosts) = &entry.host else {
         return match path.map(|_| "path").or(certificate.map(|_| "certificate")).or(rules.keys().next()) {
             Some(key) => Err(wrong(at(key), "applies only to a route", "add host = \"shop.example.com\"")),

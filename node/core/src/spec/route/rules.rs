@@ -168,7 +168,8 @@ impl Headers {
     pub fn new(table: &BTreeMap<String, String>) -> Result<Self, RouteError> {
         let mut headers = BTreeMap::new();
         for (name, value) in table {
-            let (lower, value) = (name.to_ascii_lowercase(), value.trim());
+            let lower = name.to_ascii_lowercase();
+            let value = value.trim();
             let is_name = name.len() <= MAX_NAME_BYTES
                 && name.starts_with(|c: char| c.is_ascii_alphabetic())
                 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');

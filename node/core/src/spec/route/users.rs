@@ -22,7 +22,8 @@ impl Users {
     /// # Errors
     /// The cause and the remedy, without any part of the value.
     pub fn parse(value: &[u8]) -> Result<Self, String> {
-        let (text, mut users) = (String::from_utf8_lossy(value), BTreeMap::new());
+        let text = String::from_utf8_lossy(value);
+        let mut users = BTreeMap::new();
         for (number, line) in (1_usize..).zip(text.lines().map(str::trim)) {
             if line.is_empty() || line.starts_with('#') {
                 continue;

@@ -32,7 +32,8 @@ impl State {
                 .filter(|(_, p)| p.session.is_none() && p.observed.state == InstanceState::Running);
             for (slot, generation) in kept.map(|(slot, p)| (slot.clone(), p.generation)).collect::<Vec<_>>() {
                 self.edit_placement(&slot, generation, |p| {
-                    (p.observed.state, p.observed.since) = (InstanceState::Lost, now);
+                    p.observed.state = InstanceState::Lost;
+                    p.observed.since = now;
                 });
             }
         }

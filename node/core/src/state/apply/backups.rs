@@ -41,7 +41,8 @@ impl State {
         let since = known.map_or(self.now, |(_, since)| *since);
         self.backups.schedule = schedule.map(|schedule| (Arc::clone(schedule), since));
         // A changed schedule is tried at once.
-        (self.backups.last_scheduled, self.backups.last_failure) = (None, None);
+        self.backups.last_scheduled = None;
+        self.backups.last_failure = None;
         events.push(self.event(EventKind::BackupScheduleChanged, message));
         Ok(Effect::CHANGED)
     }
@@ -51,7 +52,8 @@ impl State {
             return Err(TOO_LONG);
         }
         if saved.scheduled {
-            (self.backups.last_scheduled, self.backups.last_failure) = (Some(saved.time), None);
+            self.backups.last_scheduled = Some(saved.time);
+            self.backups.last_failure = None;
         }
         if self.backups.last_good.as_ref().is_none_or(|last| last.revision <= saved.revision) {
             self.backups.last_good = Some(Arc::clone(saved));

@@ -147,7 +147,8 @@ impl State {
     }
 
     fn bearer_event(&self, kind: EventKind, grant: &BearerGrant, verb: &str) -> Event {
-        let (id, user) = (bearer_id(&grant.hash), grant.owner.name());
+        let id = bearer_id(&grant.hash);
+        let user = grant.owner.name();
         self.event(kind, format!("API token {id} of user {user} was {verb}"))
             .with("token", id)
             .with("user", user)

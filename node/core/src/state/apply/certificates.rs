@@ -116,7 +116,8 @@ impl State {
             let token = self.usable_token(hash)?.id.clone();
             self.use_token(&token);
         }
-        let (here, ends) = (self.here(), self.end_of_node_certificate());
+        let here = self.here();
+        let ends = self.end_of_node_certificate();
         // While all clocks are behind, a renewal must not produce a certificate that has expired when they return.
         let never_shortens = self.has_features(crate::state::features::LEVEL_8_CLOCK_CORRECTION);
         self.edit_node(node, |node| {

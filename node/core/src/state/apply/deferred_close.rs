@@ -23,7 +23,8 @@ impl State {
         if self.sessions.values().all(|session| session.deferred_close.is_none()) {
             return self;
         }
-        let (mut state, mut events) = (Self::clone(&self), Vec::new());
+        let mut state = Self::clone(&self);
+        let mut events = Vec::new();
         for session in self.sessions.values() {
             if let Some(deferred) = session.deferred_close {
                 state.now = deferred.since;
@@ -59,15 +60,17 @@ impl State {
         last_heartbeat: Option<Timestamp>,
         events: &mut Vec<Event>,
     ) -> Applied {
-        let (mut closed, mut of_close) = (self.clone(), Vec::new());
+        let mut closed = self.clone();
+        let mut of_close = Vec::new();
         let session = self.sessions.get_mut(&id).ok_or(Refusal::NoSuchSession(id))?;
         if session.deferred_close.is_some() || session.contact == Contact::Restarted {
             return Ok(Effect::NONE);
         }
         session.deferred_close = Some(DeferredClose { since: self.now, is_cancelled: false });
         // Nothing is placed on the host, and nothing waits for a response from its agent.
-        (session.contact, session.agent_gone, session.agent_not_replicating) =
-            (Contact::Overdue, Some(self.now), false);
+        session.contact = Contact::Overdue;
+        session.agent_gone = Some(self.now);
+        session.agent_not_replicating = false;
         self.awaited_hosts.remove(&session.node);
         closed.close_session(id, LostCause::Silent, last_heartbeat, &mut of_close);
         closed.advance_replica_sets(&mut of_close);
@@ -118,7 +121,8 @@ impl State {
         for (slot, generation) in killed {
             self.observed = self.revision;
             self.edit_placement(&slot, generation, |placement| {
-                (placement.observed.state, placement.observed.since) = (InstanceState::Starting, now);
+                placement.observed.state = InstanceState::Starting;
+                placement.observed.since = now;
             });
         }
     }

@@ -46,9 +46,12 @@ impl State {
     }
 
     pub(super) fn record_promotion(&mut self, service: &ServiceName, node: NodeId) {
-        let (to, now) = (self.node_name(node), self.now);
+        let to = self.node_name(node);
+        let now = self.now;
         if let Some(record) = self.lost_primary(service).and_then(|slot| self.open_record(&slot)) {
-            (record.to, record.placed, record.started) = (to, Some(now), Some(now));
+            record.to = to;
+            record.placed = Some(now);
+            record.started = Some(now);
         }
     }
 
@@ -104,7 +107,8 @@ impl State {
     fn open_record(&mut self, slot: &SlotId) -> Option<&mut FailoverRecord> {
         // `get_mut` would copy the shared nodes of the map even if the key is absent.
         self.failovers.open.get(slot)?;
-        let (now, record) = (self.now, Arc::make_mut(self.failovers.open.get_mut(slot)?));
+        let now = self.now;
+        let record = Arc::make_mut(self.failovers.open.get_mut(slot)?);
         let optional =
             [&mut record.last_heartbeat, &mut record.placed, &mut record.started, &mut record.healthy];
         for time in optional.into_iter().flatten().chain([&mut record.detected]) {
@@ -114,11 +118,15 @@ impl State {
     }
 
     pub(super) fn record_placement(&mut self, slot: &SlotId, node: NodeId) {
-        let (to, now) = (self.node_name(node), self.now);
+        let to = self.node_name(node);
+        let now = self.now;
         if !self.replica_sets.contains_key(&slot.service)
             && let Some(record) = self.open_record(slot)
         {
-            (record.to, record.placed, record.started, record.healthy) = (to, Some(now), None, None);
+            record.to = to;
+            record.placed = Some(now);
+            record.started = None;
+            record.healthy = None;
         }
     }
 
@@ -137,16 +145,20 @@ impl State {
         }
         let placement = self.slots.get(&seen.slot).and_then(|slot| slot.placement(seen.generation));
         let Some(placement) = placement.filter(|p| p.phase == Phase::Active) else { return };
-        let (since, running_since) = (placement.since, placement.observed.since);
+        let since = placement.since;
+        let running_since = placement.observed.since;
         let must_stay_up = self.has_features(features::LEVEL_14_STABLE_RECOVERIES) && self.has_crashed(seen);
-        let (to, now) = (self.node_name(seen.node), self.now);
+        let to = self.node_name(seen.node);
+        let now = self.now;
         let Some(record) = self.open_record(&seen.slot) else { return };
         if to.as_ref() == Some(&record.from) && seen.generation.0 < record.revision.0 {
             // The original instance has returned with its node (R13). It counts only if it is healthy before a replacement.
             if seen.state != InstanceState::Running {
                 return;
             }
-            (record.to, record.placed, record.started) = (to, None, None);
+            record.to = to;
+            record.placed = None;
+            record.started = None;
         } else {
             let started = record.started.filter(|_| record.to == to).unwrap_or(now);
             // A replacement may have been placed before the failure, for a planned move.
@@ -208,7 +220,8 @@ impl State {
         let took_ms = record.duration().unwrap_or_default().as_millis();
         let missed = record.rto.filter(|_| record.missed_rto());
         let missed = missed.map(|rto| format!(", which exceeds its rto of {} ms", rto.as_millis()));
-        let (slot, name) = (&record.slot, self.name_of(node));
+        let slot = &record.slot;
+        let name = self.name_of(node);
         let subject = if self.replica_sets.contains_key(&slot.service) {
             format!("the primary of service {}", slot.service)
         } else {

@@ -30,7 +30,9 @@ impl State {
                 Ok(Effect::TOPOLOGY)
             }
             FenceCommand::Begin { node, session, purpose, device, replaces } => {
-                let (id, since, device) = (self.revision, self.now, device.clone());
+                let id = self.revision;
+                let since = self.now;
+                let device = device.clone();
                 let attempt = FenceAttempt { id, session: *session, purpose: *purpose, device, since };
                 self.begin_fence(*node, attempt, *replaces, events)
             }
@@ -62,7 +64,8 @@ impl State {
             }
             None => "added",
         };
-        let (tested, refuted) = (BTreeSet::new(), BTreeSet::new());
+        let tested = BTreeSet::new();
+        let refuted = BTreeSet::new();
         let device = FenceDevice { config: config.clone(), revision: self.revision, tested, refuted };
         self.fencing.devices.insert(config.name.clone(), Arc::new(device));
         events.push(self.device_event(&config.name, change));
@@ -88,8 +91,8 @@ impl State {
             }
             None => None,
         };
-        let (is_confirm, is_automatic) =
-            (attempt.purpose == FencePurpose::Confirm, attempt.purpose == FencePurpose::Automatic);
+        let is_confirm = attempt.purpose == FencePurpose::Confirm;
+        let is_automatic = attempt.purpose == FencePurpose::Automatic;
         let objection = match device {
             _ if self.fencing.attempts.get(&id).map(|known| known.id) != replaces => {
                 Some("another fence is in progress")
@@ -162,7 +165,9 @@ impl State {
         let frees = |hold: &FenceHold| is_off || lasting.is_some_and(|d| d.satisfies(id, hold.fence));
         let releases = |hold: &FenceHold| is_evidence && hold.node == id && is_covered(hold) && frees(hold);
         let released = self.release_holds(releases, "its previous host was fenced", events);
-        let (finished, message, closed_session) = (self.now, message.to_owned(), closed.is_some());
+        let finished = self.now;
+        let message = message.to_owned();
+        let closed_session = closed.is_some();
         let record = FenceRecord { node: name, attempt, finished, result, message, closed_session, released };
         self.fencing.history.push_back(Arc::new(record));
         if self.fencing.history.len() > KEPT_FENCES {

@@ -30,7 +30,8 @@ impl State {
         let placement = self.slots.get(slot).and_then(|entry| entry.placement(generation));
         let placement = placement.filter(|placement| placement.node == node && !placement.is_revoking());
         let placement = placement.ok_or_else(|| Refusal::StaleReport { slot: slot.clone(), node })?;
-        let (name, service) = (&slot.service, self.existing_service(&slot.service)?);
+        let name = &slot.service;
+        let service = self.existing_service(&slot.service)?;
         if service.is_outdated(placement) || !self.may_restart_for_files(service) {
             return Ok(Effect::NONE);
         }

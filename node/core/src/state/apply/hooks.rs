@@ -51,7 +51,8 @@ impl State {
         if let Some(secret) = config.secret().filter(|secret| !self.secrets.contains_key(*secret)) {
             return Err(Refusal::NoSuchSecret(secret.clone()));
         }
-        let (name, config) = (&config.name, Arc::clone(config));
+        let name = &config.name;
+        let config = Arc::clone(config);
         let (hook, message) = match self.hooks.get(name) {
             Some(known) if known.config == config => return Ok(Effect::NONE),
             Some(known) => (Hook { config, failure: None, ..known.clone() }, "was changed"),
@@ -59,7 +60,8 @@ impl State {
                 return Err(Refusal::Limit { resource: "hooks", limit: MAX_HOOKS });
             }
             None => {
-                let (created, cursor) = (self.revision, (self.revision.0, u32::MAX));
+                let created = self.revision;
+                let cursor = (self.revision.0, u32::MAX);
                 (Hook { config, created, cursor, last_delivery: None, failure: None }, "was added")
             }
         };

@@ -68,7 +68,8 @@ impl State {
     /// A failed rollout reverts to a spec that still runs. An image that fails must not bring back a spec that an operator
     /// is replacing.
     fn check_no_other_update(&self, service: &Service) -> Result<(), Refusal> {
-        let (name, current) = (&service.spec.name, without_versions(&service.spec));
+        let name = &service.spec.name;
+        let current = without_versions(&service.spec);
         let mut outdated =
             self.slots_of(name).filter_map(|(_, slot)| slot.current()).filter(|p| service.runs_former(p));
         if outdated
@@ -93,7 +94,8 @@ fn with_image(
     let repository = repository_of(image).filter(|repository| *repository != image).ok_or_else(|| {
         invalid("write REPOSITORY:TAG, REPOSITORY@sha256:DIGEST or REPOSITORY:TAG@sha256:DIGEST".to_owned())
     })?;
-    let (mut new, mut is_used) = (spec.clone(), false);
+    let mut new = spec.clone();
+    let mut is_used = false;
     for task in new.tasks.iter_mut().filter(|task| only.is_none_or(|only| task.name == *only)) {
         let access = host_access(task);
         let Driver::Container(container) = &mut task.driver else { continue };

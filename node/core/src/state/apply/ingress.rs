@@ -120,7 +120,8 @@ impl State {
             self.change_host(host, |managed| {
                 managed.is_renewal_requested &= !ends_requests;
                 if is_other_ca || (may_correct && managed.failure.is_some()) {
-                    (managed.next_order, managed.attempts) = (Timestamp(0), 0);
+                    managed.next_order = Timestamp(0);
+                    managed.attempts = 0;
                 }
             });
         }
@@ -146,9 +147,12 @@ impl State {
             self.ingress.hosts.insert(host.clone(), Arc::default());
         }
         let attempts = self.ingress.hosts.get(host).map_or(0, |managed| managed.attempts).saturating_add(1);
-        let (order, next_order) = (self.revision, self.now.plus(self.backoff_of(host, attempts)));
+        let order = self.revision;
+        let next_order = self.now.plus(self.backoff_of(host, attempts));
         self.change_host(host, |managed| {
-            (managed.order, managed.attempts, managed.next_order) = (order, attempts, next_order);
+            managed.order = order;
+            managed.attempts = attempts;
+            managed.next_order = next_order;
         })
     }
 
@@ -225,7 +229,8 @@ impl State {
         if !is_accepted {
             return Ok(Effect::NONE);
         }
-        let (revision, now) = (self.revision, self.now);
+        let revision = self.revision;
+        let now = self.now;
         let secret =
             Secret { revision, created: now, changed: now, key: put.key, sealed: put.sealed.clone() };
         self.secrets.insert(put.record.secret_name(), Arc::new(secret));
@@ -277,7 +282,8 @@ impl State {
         let was_due_in_pause = |old: &Issued| old.renewal() < old.not_before.plus(old.pause());
         self.change_host(host, |managed| {
             let is_pause_firm = may_end_pause && managed.certificate.as_ref().is_some_and(was_due_in_pause);
-            let (certificate, order) = (Some(issued.clone()), managed.order);
+            let certificate = Some(issued.clone());
+            let order = managed.order;
             *managed =
                 ManagedHost { certificate, order, next_order, is_pause_firm, ..ManagedHost::default() };
         });

@@ -125,7 +125,8 @@ impl State {
         if reason == SkipReason::Stopped {
             return;
         }
-        let (first, last) = (UtcTime(ticks.first.at.0), UtcTime(ticks.last.at.0));
+        let first = UtcTime(ticks.first.at.0);
+        let last = UtcTime(ticks.last.at.0);
         let which = match ticks.count {
             1 => format!("its run at {first}"),
             count => format!("{count} runs from {first} to {last}"),
@@ -235,7 +236,8 @@ impl State {
 
     /// Creates, keeps or drops the state of a job after its spec has replaced `before`.
     pub(super) fn follow_job_spec(&mut self, name: &ServiceName, before: Option<&ServiceSpec>) {
-        let (revision, now) = (self.revision, self.now);
+        let revision = self.revision;
+        let now = self.now;
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return };
         let times = |spec: &ServiceSpec| {
             let schedule = spec.job.as_ref()?.schedule.as_ref()?;
@@ -257,7 +259,8 @@ impl State {
     fn reset_cursor(&mut self, name: &ServiceName, to: Timestamp) {
         let revision = self.revision;
         if let Some(job) = self.job_mut(name) {
-            (job.epoch, job.cursor) = (revision, Cursor::Since(to));
+            job.epoch = revision;
+            job.cursor = Cursor::Since(to);
         }
     }
 

@@ -183,7 +183,8 @@ impl State {
 
     /// Starts a new epoch of one session under the pause in effect, with new timing or with its current one.
     pub(super) fn raise_epoch(&mut self, id: SessionId, timing: Option<LeaseTiming>) {
-        let (epoch, pause) = (Epoch(self.revision.0), self.pause.as_ref().map(|pause| pause.window));
+        let epoch = Epoch(self.revision.0);
+        let pause = self.pause.as_ref().map(|pause| pause.window);
         if let Some(session) = self.sessions.get_mut(&id) {
             let terms = session.current_terms();
             session.terms = Some(terms.raised::<Sound>(epoch, timing.unwrap_or(terms.timing), pause));

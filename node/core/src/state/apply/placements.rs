@@ -250,7 +250,8 @@ impl State {
         entry.requested_node = None;
         entry.vacant_since = None;
         let version = fallback.map(|made| format!(" with the previous version (revision {made})"));
-        let (host, version) = (self.name_of(target.node), version.unwrap_or_default());
+        let host = self.name_of(target.node);
+        let version = version.unwrap_or_default();
         let message = format!("instance {slot} was placed on {host}{version}: {reason}");
         let event = self.instance_event(EventKind::InstancePlaced, slot, target.node, message);
         events.push(event.with("generation", self.revision).with("reason", reason));
@@ -284,7 +285,8 @@ impl State {
         if let Some(why) = self.min_ready_obstacle(slot, generation, self.now) {
             return Err(why.into());
         }
-        let (node, was) = (placement.node, placement.phase);
+        let node = placement.node;
+        let was = placement.phase;
         let since = match was {
             Phase::Revoking { since, target: old } if old == target => {
                 let _ = since;

@@ -43,7 +43,8 @@ impl State {
 
     /// Checks the nodes of new read-only standbys. The node of an existing one may have left the cluster.
     fn check_read_only_standbys(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
-        let (old, set) = (self.services.get(&spec.name), self.replica_sets.get(&spec.name));
+        let old = self.services.get(&spec.name);
+        let set = self.replica_sets.get(&spec.name);
         let primary = set.and_then(|set| set.members.get(&set.last_primary?)?.node);
         for name in spec.read_only_standbys.keys() {
             let why = match self.node_named(name.as_str()) {
@@ -265,7 +266,8 @@ impl State {
                 "it is not promotable; use 'musterctl failover' to move another kind of service".to_owned(),
             )
         })?;
-        let (before, summary) = (stored.clone(), summary(stored, &context));
+        let before = stored.clone();
+        let summary = summary(stored, &context);
         let mut set = before.clone();
         let mut changes = Vec::from_iter(edit(self, &mut set, &context, events).map_err(refusal)?);
         let mut context = context;
@@ -359,10 +361,8 @@ impl State {
         events: &mut Vec<Event>,
     ) {
         let event = |state: &Self, kind, index: MemberId, text: &str| {
-            let (slot, message) = (
-                SlotId { service: name.clone(), index },
-                format!("service {name}: {} {text}", context.name(index)),
-            );
+            let slot = SlotId { service: name.clone(), index };
+            let message = format!("service {name}: {} {text}", context.name(index));
             let node = set.members.get(&index).and_then(|member| state.node_name(member.node?));
             Event { instance: Some(slot), node, ..state.service_event(kind, name, message) }
         };

@@ -15,7 +15,8 @@ impl State {
         options: DrainOptions,
         events: &mut Vec<Event>,
     ) -> Applied {
-        let (node, now) = (self.existing_node(id)?, self.now);
+        let node = self.existing_node(id)?;
+        let now = self.now;
         let stage = self.reboot_stage(node, now);
         let has_booted = node.reboot.is_some_and(|reboot| self.has_booted_since(id, &reboot));
         if stage == Some(RebootStage::Rebooting) && !has_booted {
@@ -23,7 +24,8 @@ impl State {
         }
         let obstacles = self.reboot_obstacles(now);
         let obstacle = self.reboot_obstacle(&obstacles, node, now).filter(|_| !options.force);
-        let (name, guard_boot) = (node.name.clone(), self.guard_boot_of(id));
+        let name = node.name.clone();
+        let guard_boot = self.guard_boot_of(id);
         let record = |stage| Some(Reboot { stage, since: now, guard_boot });
         match obstacle {
             Some(_) if stage == Some(RebootStage::Waiting) => Ok(Effect::NONE),

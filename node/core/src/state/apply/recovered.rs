@@ -58,8 +58,11 @@ impl State {
             )));
         }
         let restore = self.begin_restore(&inputs);
-        (self.revision, self.now) = (inputs.base, inputs.now);
-        (self.topology, self.observed, self.addresses) = (inputs.base, inputs.base, inputs.base);
+        self.revision = inputs.base;
+        self.now = inputs.now;
+        self.topology = inputs.base;
+        self.observed = inputs.base;
+        self.addresses = inputs.base;
         let id = inputs.copy.unwrap_or(cluster.id);
         self.cluster = Some(crate::state::Cluster { id, incarnation: Incarnation(inputs.base.0), ..cluster });
         self.end_old_sessions()?;
@@ -84,7 +87,8 @@ impl State {
         self.void_fence_tests();
         self.reset_hooks();
         // Earlier backups contain the old CA, so the next one is due as soon as the recovery is finished.
-        (self.backups.last_scheduled, self.backups.last_failure) = (None, None);
+        self.backups.last_scheduled = None;
+        self.backups.last_failure = None;
         self.restart_future_timers();
         self.mark_all_modified();
         Ok((self, me))
@@ -135,7 +139,8 @@ impl State {
         for id in self.nodes.clone().keys() {
             self.edit_node(*id, |node| {
                 node.description.features.1 = node.description.features.1.max(features::LEVEL_9_BACKUPS);
-                (node.boot, node.report) = (None, Arc::default());
+                node.boot = None;
+                node.report = Arc::default();
             });
         }
         self.raise_features(features::LEVEL_9_BACKUPS, &mut Vec::new())?;
@@ -232,8 +237,10 @@ impl State {
         for id in nodes.keys().filter(|id| **id != me) {
             self.remove_node(*id, true, &mut Vec::new())?;
         }
-        (self.fencing, self.backups) = (Fencing::default(), Backups::default());
-        (self.voting, self.failovers) = (Voting::default(), Failovers::default());
+        self.fencing = Fencing::default();
+        self.backups = Backups::default();
+        self.voting = Voting::default();
+        self.failovers = Failovers::default();
         self.hooks.clear();
         Ok(())
     }

@@ -203,7 +203,8 @@ impl State {
             RunOutcome::Cancelled => "was cancelled",
         };
         let on = run.attempts.last().map(|attempt| format!(" on {}", attempt.node)).unwrap_or_default();
-        let (cause, job) = (&end.result.message, job_name(name));
+        let cause = &end.result.message;
+        let job = job_name(name);
         let why = format!("its release command {verb}{on}: {cause}; see 'musterctl job logs {job} {id}'");
         self.halt_rollout(name, why, true, events);
     }
@@ -281,7 +282,8 @@ impl State {
         {
             job.timeout.get_or_insert(DEFAULT_TIMEOUT);
         }
-        let (job, id) = (spec.name.clone(), self.revision);
+        let job = spec.name.clone();
+        let id = self.revision;
         if self.release_job(name).is_some() {
             if self.job(&job).is_some_and(|job| !job.queue.is_empty()) {
                 return;
@@ -368,11 +370,13 @@ impl State {
     /// Gives a run that has not begun the images of the version that waits for it.
     pub(super) fn pin_release_job(&mut self, name: &ServiceName) {
         let Some(service) = self.services.get(name).filter(|it| it.awaits_own_release()) else { return };
-        let (pins, resolved) = (service.pins.clone(), service.resolved);
+        let pins = service.pins.clone();
+        let resolved = service.resolved;
         if self.latest_release_run(name).is_some_and(|run| run.end.is_none() && run.attempts.is_empty())
             && let Ok(job) = self.existing_service_mut(&job_name(name))
         {
-            (job.pins, job.resolved) = (pins, resolved);
+            job.pins = pins;
+            job.resolved = resolved;
         }
     }
 }

@@ -55,7 +55,8 @@ impl State {
                 self.edit_repository(|repository| repository.failure = Some(stored(cause)))
             }
             RepositoryCommand::Deleted { service, created } => {
-                let (key, lineages) = ((service.clone(), *created), &mut self.data_backups.lineages);
+                let key = (service.clone(), *created);
+                let lineages = &mut self.data_backups.lineages;
                 let is_removed = lineages.get(&key).is_some_and(|it| it.closed.is_some())
                     && lineages.remove(&key).is_some();
                 Ok(if is_removed {
@@ -195,7 +196,9 @@ impl State {
     }
 
     fn record_outcome(&mut self, service: &ServiceName, kind: JobKind, node: NodeId, outcome: &JobOutcome) {
-        let (revision, time, has_gap) = (self.revision, self.now, self.open_gap(service).is_some());
+        let revision = self.revision;
+        let time = self.now;
+        let has_gap = self.open_gap(service).is_some();
         // Up to version 0.5.0, the only problem is a failed expiry, and jobs report only its cause.
         let subject = match self.has_features(features::LEVEL_19_SAFE_RESTORES) {
             true => "",
@@ -225,7 +228,8 @@ impl State {
             (JobKind::Test, JobOutcome::Tested { label, duration_ms }) => {
                 lineage.test =
                     Some(PassedTest { label: stored(label), time, duration_ms: *duration_ms, node });
-                (lineage.test_failure, lineage.test_obstacle) = (None, None);
+                lineage.test_failure = None;
+                lineage.test_obstacle = None;
             }
             (JobKind::Test, JobOutcome::Untested(cause)) => {
                 lineage.test_obstacle = Some(stored(&format!("{node}: {cause}")))

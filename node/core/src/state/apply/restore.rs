@@ -85,7 +85,8 @@ impl State {
 
     /// The node of that name, if no host has run as that node since the recovery.
     pub(super) fn vacated_node(&self, name: &NodeName) -> Option<NodeId> {
-        let (restore, node) = (self.restore.as_ref()?, self.node_named(name.as_str())?);
+        let restore = self.restore.as_ref()?;
+        let node = self.node_named(name.as_str())?;
         let never_ran = node.id.0 < restore.base.0 && node.boot.is_none() && node.session.is_none();
         let is_lost_since = node.lost.is_some_and(|lost| lost.since <= restore.since);
         (never_ran && is_lost_since && !self.is_in_raft(node.id)).then_some(node.id)

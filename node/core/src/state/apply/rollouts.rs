@@ -19,7 +19,8 @@ use crate::state::{State, features};
 impl State {
     /// Marks a service's instances for a restart: those placed before `from`, or all. `leaves`: a new spec caused the rollout.
     pub(super) fn begin_rollout(&mut self, name: &ServiceName, from: Option<Revision>, leaves: bool) {
-        let (at, remembers) = (self.revision, self.has_features(features::LEVEL_4_TASK_OPTIONS));
+        let at = self.revision;
+        let remembers = self.has_features(features::LEVEL_4_TASK_OPTIONS);
         let began = self.has_features(features::LEVEL_19_PROVEN_UPDATES).then_some(self.now);
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return };
         let former = std::mem::replace(&mut service.rollout, from.unwrap_or(at));
@@ -79,7 +80,8 @@ impl State {
         if !self.decides_rollout(service, failed) {
             return false;
         }
-        let (update, is_paused) = (&service.spec.update, service.is_paused());
+        let update = &service.spec.update;
+        let is_paused = service.is_paused();
         let wants_back = update.on_failure == OnUpdateFailure::Revert;
         let why = format!("{slot} on {}: {why}", self.name_of(failed.node));
         if is_paused {
@@ -121,7 +123,8 @@ impl State {
             );
             return self.evaluate_rollout(slot, &placement, &why, events);
         }
-        let (now, service) = (self.now, self.services.get(&slot.service));
+        let now = self.now;
+        let service = self.services.get(&slot.service);
         let is_on_trial = placement.on_trial
             && service.is_some_and(|service| !placement.has_run_for(service.spec.update.min_healthy, now));
         if is_on_trial {

@@ -24,7 +24,9 @@ impl State {
         {
             return Err(Refusal::Limit { resource: "ports with a route", limit: MAX_ROUTED_PORTS });
         }
-        let (mut paths, mut hosts, mut folded) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let mut paths = BTreeMap::new();
+        let mut hosts = BTreeMap::new();
+        let mut folded = BTreeMap::new();
         let routes = all.iter().flat_map(|spec| spec.routes());
         let restricted: BTreeSet<_> =
             routes.filter(|it| it.rules.is_restricted()).map(|it| it.host).collect();

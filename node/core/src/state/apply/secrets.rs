@@ -88,7 +88,8 @@ impl State {
     }
 
     fn new_value(&self, put: &PutSecret, created: crate::time::Timestamp) -> Secret {
-        let (key, sealed) = (put.key, put.sealed.clone());
+        let key = put.key;
+        let sealed = put.sealed.clone();
         Secret { revision: self.revision, created, changed: self.now, key, sealed }
     }
 

@@ -79,7 +79,8 @@ impl State {
                 return Err(Refusal::BeingRemoved(spec.name.clone()));
             }
             if let Some(expected) = if_revision.filter(|r| service.declared > *r) {
-                let (actual, service) = (service.declared, spec.name.clone());
+                let actual = service.declared;
+                let service = spec.name.clone();
                 return Err(Refusal::RevisionMismatch { expected, actual, service });
             }
         }
@@ -133,14 +134,17 @@ impl State {
         self.keep_certificates_of_service(&spec.name, Some(&spec));
         self.declare_replica_set(&spec);
         self.declare_volumes(&spec);
-        let (at, now) = (self.revision, self.now);
+        let at = self.revision;
+        let now = self.now;
         // Older agents do not record the revision that created a spec, and the state must match theirs.
         let keeps = |made: Revision| {
             if self.has_features(features::LEVEL_4_TASK_OPTIONS) { made } else { Revision(0) }
         };
-        let (made, made_before) = (keeps(at), self.services.get(&spec.name).map(|s| keeps(s.made())));
+        let made = keeps(at);
+        let made_before = self.services.get(&spec.name).map(|s| keeps(s.made()));
         let name = spec.name.clone();
-        let (pins, fallback) = (self.inherited_pins(&spec), self.fallback_before(&spec));
+        let pins = self.inherited_pins(&spec);
+        let fallback = self.fallback_before(&spec);
         // A finished rollout must not fall back later, for example because a canary count is added.
         let unfinished = self.services.get(&name).and_then(|service| self.unfinished_fallback(service));
         let Some(service) = self.services.get_mut(&name).map(Arc::make_mut) else {

@@ -119,7 +119,8 @@ impl State {
 
     /// R7: closes a session for which a majority of the voters has promised, and applies the failover plan.
     pub(super) fn close_by_promises(&mut self, close: &CloseSession, events: &mut Vec<Event>) -> Applied {
-        let (session, proof) = (close.session, close.proof());
+        let session = close.session;
+        let proof = close.proof();
         let reopens = self.sessions.get(&session).map(|s| s.reopens);
         validate_close::<Sound>(&proof, reopens, &self.membership, |voter| self.nodes.get(&voter)?.boot)
             .map_err(|why| Refusal::CloseRefused { session, why })?;
@@ -213,7 +214,8 @@ impl State {
         let missing: &BTreeSet<HostPath> = &missing.iter().filter(is_stored).cloned().collect();
         let session = self.sessions.get(&id).filter(|s| s.node == node);
         let session = session.ok_or(Refusal::NoSuchSession(id))?;
-        let (lacked, known) = (session.missing.clone(), session.looked);
+        let lacked = session.missing.clone();
+        let known = session.looked;
         let after_pins = self.pin_reported(node, missing, looked, events);
         let missing = after_pins.as_ref().unwrap_or(missing);
         if lacked == *missing && known >= looked && after_pins.is_none() {
@@ -281,7 +283,8 @@ impl State {
             }
             p.session = None;
             if is_lost {
-                (p.observed.state, p.observed.since) = (InstanceState::Lost, now);
+                p.observed.state = InstanceState::Lost;
+                p.observed.since = now;
             }
         });
     }
@@ -295,7 +298,8 @@ impl State {
         events: &mut Vec<Event>,
     ) {
         let Some(session) = self.sessions.remove(&id) else { return };
-        let (node, is_reported) = (session.node, session.deferred_close.is_some());
+        let node = session.node;
+        let is_reported = session.deferred_close.is_some();
         let since = session.deferred_close.map_or(self.now, |deferred| deferred.since);
         self.edit_node(node, |n| {
             n.session = None;

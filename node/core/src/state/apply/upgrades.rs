@@ -93,14 +93,15 @@ impl State {
         let placement = context.hosts.get(&index).and_then(|host| host.placement);
         let node = set.members.get(&index).and_then(|member| member.node);
         let Some(((generation, session), node)) = placement.zip(node) else { return };
-        let (slot, target) =
-            (SlotId { service: name.clone(), index }, Target { node, session: Some(session) });
+        let slot = SlotId { service: name.clone(), index };
+        let target = Target { node, session: Some(session) };
         let revoked = self.revoke(&slot, generation, Some(target), "its major version has changed", events);
         debug_assert!(revoked.is_ok(), "the context has the placement");
     }
 
     pub(super) fn upgrade_event(&self, name: &ServiceName, upgrade: &Upgrade, stage: Stage) -> Event {
-        let (from, to) = (upgrade.from.name(), upgrade.to.name());
+        let from = upgrade.from.name();
+        let to = upgrade.to.name();
         let failure = upgrade.failure.as_deref().filter(|_| upgrade.stage == stage);
         let text = match (stage, failure) {
             (Stage::Checking, _) => format!("is being checked for an upgrade to {to}"),

@@ -197,7 +197,8 @@ impl State {
         let has_all = |report: &CopyReport| !before.has_lost_files(report);
         for copy in set.copies.iter_mut().filter(|copy| copy.id.node == node) {
             copy.is_allocated |= has_all(report);
-            (copy.mark, copy.report) = (copy.mark.max(report.mark), Some(report.clone()));
+            copy.mark = copy.mark.max(report.mark);
+            copy.report = Some(report.clone());
         }
         let is_rolled_back = |set: &VolumeSet| set.copy_on(node).is_some_and(|copy| copy.is_rolled_back);
         if is_rolled_back(set) && !is_rolled_back(&before) {
@@ -225,7 +226,8 @@ impl State {
         if let Some((_, differing_bytes)) =
             report.verified.filter(|(request, _)| set.verifying == Some(*request))
         {
-            (set.verifying, set.verified) = (None, Some(Verified { time: self.now, differing_bytes }));
+            set.verifying = None;
+            set.verified = Some(Verified { time: self.now, differing_bytes });
             let message = format!(
                 "the copies of the volumes of {service} were compared: {differing_bytes} bytes differ"
             );
@@ -272,7 +274,8 @@ impl State {
             let surplus = set.retired.remove(1);
             self.discard(service, surplus);
         }
-        let (old, new) = (self.name_of(from), self.name_of(to));
+        let old = self.name_of(from);
+        let new = self.name_of(to);
         let message =
             format!("the copy of the volumes of {service} on {old} is being replaced by one on {new}");
         events.push(self.volume_event(EventKind::VolumeChanged, service, to, message));

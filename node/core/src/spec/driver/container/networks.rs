@@ -126,7 +126,8 @@ fn containers(spec: &ServiceSpec) -> impl Iterator<Item = (&TaskSpec, &Container
 
 /// Checks the keys of one container.
 pub(super) fn check(container: &ContainerSpec, at: &str) -> Result<(), SpecError> {
-    let (options, key) = (&container.options, |name: &str| format!("{at}.{name}"));
+    let options = &container.options;
+    let key = |name: &str| format!("{at}.{name}");
     if container.network.is_some() && !options.networks.is_empty() {
         let remedy = "remove network; to join a network of the engine as well, list it in networks with external = true";
         return Err(wrong(key("networks"), "cannot be combined with network", remedy));

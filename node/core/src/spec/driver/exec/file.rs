@@ -125,7 +125,8 @@ pub(in crate::spec) fn split_env(
     entries: BTreeMap<String, EnvEntry>,
     path: &str,
 ) -> Result<Variables, SpecError> {
-    let (mut env, mut secrets) = (BTreeMap::new(), BTreeMap::new());
+    let mut env = BTreeMap::new();
+    let mut secrets = BTreeMap::new();
     for (variable, value) in entries {
         match value {
             EnvEntry::Text(text) => drop(env.insert(variable, text)),

@@ -57,7 +57,8 @@ pub(super) fn read(
     entries: BTreeMap<String, DatabaseEntry>,
     at: &str,
 ) -> Result<(Databases, Databases), SpecError> {
-    let (mut owners, mut alternates) = (Databases::new(), Databases::new());
+    let mut owners = Databases::new();
+    let mut alternates = Databases::new();
     for (name, entry) in entries {
         let secret = |key: &str, secret: Option<SecretName>| {
             let remedy = "create a secret with 'musterctl secret create', and write { secret = \"NAME\" }";
@@ -153,8 +154,8 @@ pub(super) fn hba_warning(spec: &PostgresSpec, at: &str) -> Option<String> {
 
 fn check_alternates(spec: &PostgresSpec, at: &str) -> Result<(), SpecError> {
     for (name, secret) in &spec.alternate_passwords {
-        let (path, role) =
-            (format!("{at}.databases.{}.alternate_password", name.escape_debug()), alternate_role(name));
+        let path = format!("{at}.databases.{}.alternate_password", name.escape_debug());
+        let role = alternate_role(name);
         if spec.databases.get(name).is_none_or(|own| own == secret) {
             return Err(wrong(path, "must differ from password", "name a second secret"));
         }

@@ -115,7 +115,8 @@ impl State {
         let effect = self.change_host(host, |managed| {
             if let Some(issued) = managed.certificate.as_mut().filter(|issued| issued.order == order) {
                 issued.is_revoked = true;
-                (managed.next_order, managed.is_renewal_requested) = (Timestamp(0), true);
+                managed.next_order = Timestamp(0);
+                managed.is_renewal_requested = true;
             }
         });
         // The new revision makes the ingress nodes choose among the host's certificates again.

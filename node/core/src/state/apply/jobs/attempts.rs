@@ -13,7 +13,8 @@ use crate::state::slot::{Failure, Placement};
 impl State {
     /// Records the placement that this entry has made, if the slot is a job's.
     pub(in crate::state::apply) fn begin_attempt(&mut self, slot: &SlotId, node: NodeId) {
-        let (generation, started) = (Generation(self.revision.0), self.now);
+        let generation = Generation(self.revision.0);
+        let started = self.now;
         if let Some(node) = self.job(&slot.service).and_then(|_| self.node_name(node))
             && let Some(run) = self.job_mut(&slot.service).and_then(|job| job.queue.front_mut())
         {
@@ -52,7 +53,8 @@ impl State {
         mut result: RunResult,
         events: &mut Vec<Event>,
     ) {
-        let (name, at) = (&slot.service, self.now);
+        let name = &slot.service;
+        let at = self.now;
         let Some(spec) = self.services.get(name).and_then(|service| service.spec.job.as_ref()) else {
             return;
         };
@@ -71,7 +73,8 @@ impl State {
         if let Some(attempt) = run.attempts.last_mut() {
             attempt.end = Some(RunEnd { at, result: result.clone() });
         }
-        let (id, made) = (run.id, run.attempts.len());
+        let id = run.id;
+        let made = run.attempts.len();
         if !is_retried || made >= most || run.cancelled.is_some() {
             return self.finish_run(name, id, result, events);
         }

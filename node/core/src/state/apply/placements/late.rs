@@ -23,7 +23,8 @@ impl State {
             return false;
         }
         let mut occupancy = self.occupancy_of_targets(plan, destination);
-        let (mut is_of_use, mut left_out) = (false, BTreeSet::new());
+        let mut is_of_use = false;
+        let mut left_out = BTreeSet::new();
         for action in &plan.actions {
             // A step depends on the earlier steps for the same slot.
             let holds = !left_out.contains(&action.slot) && self.still_holds(action, plan.base, &occupancy);

@@ -94,7 +94,8 @@ impl State {
         // Failures of an unwanted slot are not stored, because they would prevent the removal of its service.
         if self.wants(&stopped.slot) {
             let restarts = self.has_features(features::LEVEL_15_PROBES).then_some(restarts);
-            let (node, message) = (stopped.node, message.to_owned());
+            let node = stopped.node;
+            let message = message.to_owned();
             let failure = Failure { node, at: self.now, message, is_resolved: false, restarts };
             let slot = self.slots.entry(stopped.slot.clone()).or_default();
             slot.failures.push(failure);
@@ -156,7 +157,9 @@ impl State {
         if current.is_some_and(|p| p.generation == seen.generation) {
             let failure = seen.message.as_deref().filter(|_| seen.state == InstanceState::Failed);
             let cause = failure.or(seen.restarted_for.as_deref());
-            let (node, state, restarts) = (seen.node, seen.state, seen.restarts);
+            let node = seen.node;
+            let state = seen.state;
+            let restarts = seen.restarts;
             self.record_crashes(
                 &seen.slot,
                 before,
@@ -219,7 +222,9 @@ impl State {
         let details: Vec<String> = restarted.into_iter().chain(seen.message.clone()).collect();
         let detail = if details.is_empty() { String::new() } else { format!(": {}", details.join("; ")) };
         let verb = if seen.state == InstanceState::Failed { "" } else { "is " };
-        let (slot, state, node) = (&seen.slot, seen.state.as_str(), self.name_of(seen.node));
+        let slot = &seen.slot;
+        let state = seen.state.as_str();
+        let node = self.name_of(seen.node);
         let message = format!("instance {slot} {verb}{state} on {node}{detail}");
         self.instance_event(kind, &seen.slot, seen.node, message)
             .with("generation", seen.generation)

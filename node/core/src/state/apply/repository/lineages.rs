@@ -35,8 +35,8 @@ impl State {
         let names: BTreeSet<_> =
             open.chain(self.replica_sets.keys()).chain(self.volumes.sets.keys()).cloned().collect();
         for name in &names {
-            let (data, known) =
-                (self.covered_data(name), self.data_backups.open_lineage(name).map(|it| it.data.clone()));
+            let data = self.covered_data(name);
+            let known = self.data_backups.open_lineage(name).map(|it| it.data.clone());
             if known.is_some() && known != data {
                 self.close_lineage(name, events);
             }
@@ -133,7 +133,8 @@ impl State {
         if self.services.get(&name).is_some_and(|job| job.removing)
             && let Ok(job) = self.existing_service_mut(&name)
         {
-            (job.removing, job.wanted) = (false, true);
+            job.removing = false;
+            job.wanted = true;
         }
         self.data_backups.jobs.insert(name, (of.name.clone(), kind));
         true
@@ -178,8 +179,8 @@ impl State {
         if let Some(gap) =
             report.gap.clone().filter(|gap| known.is_none_or(|known| known.gap.precedes(&gap.segment)))
         {
-            let (open, intact) =
-                (known.filter(|known| !known.is_closed).map(|known| known.noticed), gap.intact_until);
+            let open = known.filter(|known| !known.is_closed).map(|known| known.noticed);
+            let intact = gap.intact_until;
             if open.is_none() && !is_followed(&gap) {
                 let message = format!("the WAL archive of service {name} lacks segment {}", gap.segment);
                 events.push(

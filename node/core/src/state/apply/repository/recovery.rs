@@ -27,7 +27,9 @@ impl State {
         if is_copy {
             (tables.repository, tables.lineages, tables.gaps) = Default::default();
         } else if let Some(repository) = tables.repository.as_mut().map(Arc::make_mut) {
-            (repository.since, repository.state_saved, repository.failure) = (self.now, None, None);
+            repository.since = self.now;
+            repository.state_saved = None;
+            repository.failure = None;
         }
     }
 
@@ -35,7 +37,8 @@ impl State {
     /// backup in `source`, the tables before the recovery.
     pub fn restore_all_data(&mut self, source: &DataBackups) {
         let is_copy = self.restore.as_ref().is_some_and(|restore| restore.is_copy);
-        let (events, unfinished) = (&mut Vec::new(), &source.restores);
+        let events = &mut Vec::new();
+        let unfinished = &source.restores;
         for (name, service) in
             self.services.clone().iter().filter(|(_, it)| it.spec.has_data() && !it.removing)
         {

@@ -72,14 +72,16 @@ impl State {
         if restore.stage != stage {
             restore.waiting_since = None;
         }
-        (restore.stage, restore.message) = (stage, stored(message));
+        restore.stage = stage;
+        restore.message = stored(message);
         if stage == RestoreStage::Failed {
             restore.discard(restore.data.clone());
         } else if stage == RestoreStage::Finished {
             restore.lacks_data = false;
             restore.kept.take().into_iter().for_each(|kept| restore.discard(kept.id.clone()));
         }
-        let (is_held, starts) = (restore.holds_service(), restore.starts_service);
+        let is_held = restore.holds_service();
+        let starts = restore.starts_service;
         if is_held && !was_held {
             restore.starts_service = is_wanted;
         }

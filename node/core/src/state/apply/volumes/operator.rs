@@ -185,7 +185,8 @@ impl State {
 
     fn import_volume(&mut self, id: VolumeId, import: &Import, events: &mut Vec<Event>) -> Applied {
         let name = self.existing_node(import.node)?.name.clone();
-        let (service, source) = (&id.service, &import.source);
+        let service = &id.service;
+        let source = &import.source;
         let refuse = |why: String| Err(refusal(service, why));
         if source.len() > MAX_MESSAGE_BYTES
             || source.contains(char::is_control)
@@ -268,7 +269,8 @@ impl State {
             let why = format!("the job {job} is reading a snapshot; wait for its run, or cancel it");
             return Err(refusal(service, why));
         }
-        let (set, has_imports) = (self.volumes.sets.remove(service), self.import_node(service).is_some());
+        let set = self.volumes.sets.remove(service);
+        let has_imports = self.import_node(service).is_some();
         if set.is_none() && !has_imports {
             return Err(Refusal::NoSuchVolume(service.to_string()));
         }

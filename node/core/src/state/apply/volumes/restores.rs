@@ -64,7 +64,8 @@ impl State {
     /// Why the job that restores a service's volumes cannot run on a node, which would get one of the new copies.
     pub(crate) fn volume_restore_objection(&self, spec: &ServiceSpec, node: NodeId) -> Option<&'static str> {
         let set = self.set_for_restore(spec);
-        let (choice, hosts) = (Choice::new(self, &spec.name, &set), self.volume_hosts(&spec.name));
+        let choice = Choice::new(self, &spec.name, &set);
+        let hosts = self.volume_hosts(&spec.name);
         let fits = |id: &NodeId| self.nodes.get(id).is_some_and(|node| choice.objection(node).is_none());
         if !fits(&node) {
             return Some("cannot store a new copy of the volumes; see 'musterctl volume list'");
@@ -216,7 +217,8 @@ impl State {
         let present = self.volumes.sets.insert(service.clone(), Arc::new(set));
         if let Some(mut parked) = present.map(Arc::unwrap_or_clone).filter(|set| !set.copies.is_empty()) {
             parked.copies.iter_mut().for_each(|copy| copy.report = None);
-            (parked.moving, parked.verifying) = (None, None);
+            parked.moving = None;
+            parked.verifying = None;
             parked.epoch = parked.epoch.saturating_add(1);
             self.volumes.parked.insert(service.clone(), Arc::new(parked));
         }

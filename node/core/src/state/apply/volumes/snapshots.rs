@@ -84,7 +84,8 @@ impl State {
     }
 
     fn restore_obstacle(&self, id: &VolumeId, set: &VolumeSet, snapshot: Snapshot) -> Option<String> {
-        let (node, name) = (snapshot.node, self.name_of(snapshot.node));
+        let node = snapshot.node;
+        let name = self.name_of(snapshot.node);
         let Some(report) =
             set.copy_on(node).filter(|copy| copy.is_current()).and_then(|it| self.fresh_report(it))
         else {

@@ -337,7 +337,10 @@ impl Guard {
 
     fn receive_from_voters(&mut self) {
         let Self { network, session, crash_recovery, .. } = self;
-        let (mut renewed, mut kill, mut adopted, mut release) = (false, false, false, false);
+        let mut renewed = false;
+        let mut kill = false;
+        let mut adopted = false;
+        let mut release = false;
         network.receive(|bytes, from| {
             crash_recovery.receive(bytes);
             if let Some(session) = session {
@@ -495,7 +498,8 @@ impl Guard {
             status.remaining_ms = u64::try_from(session.lease.remaining(now).as_millis()).unwrap_or(u64::MAX);
             status.headroom_ms = if session.headroom_ms == u64::MAX { 0 } else { session.headroom_ms };
             status.membership = session.lease.list().membership.id;
-            (status.sent, status.acked) = (session.sent, session.acked);
+            status.sent = session.sent;
+            status.acked = session.acked;
             status.links = session.links.status(now.boottime_ns);
             status.rejections = session.rejections;
             status.rejected = Rejection::ALL.iter().map(|kind| session.rejections.of(*kind)).sum();

@@ -149,7 +149,8 @@ impl Init {
         kernel::place_fd(wire, WIRE_FD)?;
         kernel::place_fd(life, LIFE_FD)?;
         kernel::close_from(LIFE_FD + 1, false);
-        let (wire, life) = (kernel::inherited(WIRE_FD), kernel::inherited(LIFE_FD));
+        let wire = kernel::inherited(WIRE_FD);
+        let life = kernel::inherited(LIFE_FD);
         if kernel::wait_readable(life.as_fd(), 0)? {
             kernel::exit_now(0);
         }
@@ -376,7 +377,9 @@ impl Init {
         let signals = self.signals.as_fd().as_raw_fd();
         let starting = self.starting.as_ref().map_or(-1, AsRawFd::as_raw_fd);
         let log = self.output.as_ref().map_or(-1, Output::drop_count_fd);
-        let (wire, life, checks) = (self.wire.as_raw_fd(), self.life.as_raw_fd(), self.checks.wire_fd());
+        let wire = self.wire.as_raw_fd();
+        let life = self.life.as_raw_fd();
+        let checks = self.checks.wire_fd();
         let reaper = self.reaper.wire_fd();
         let main = self.reaper.main_exit_fd();
         let fds = [signals, wire, life, starting, checks, log, reaper, main, self.alarm.fd()];

@@ -57,7 +57,8 @@ pub(crate) fn release_program_pages() {
 }
 
 fn unchanged_program(maps: &str) -> Vec<(usize, usize)> {
-    let (mut candidate, mut unchanged) = (None, Vec::new());
+    let mut candidate = None;
+    let mut unchanged = Vec::new();
     for line in maps.lines() {
         if let Some(range) = read_only_file(line) {
             candidate = range;

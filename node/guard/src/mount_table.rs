@@ -57,11 +57,15 @@ pub fn parse(table: &[u8]) -> Vec<Mount> {
 fn parse_line(line: &[u8]) -> Option<Mount> {
     let text = |field: &[u8]| String::from_utf8_lossy(field).into_owned();
     let mut fields = line.split(|byte| *byte == b' ');
-    let (id, device) = (text(fields.next()?).parse().ok()?, text(fields.nth(1)?));
-    let (root, point, options) = (unescape(fields.next()?), unescape(fields.next()?), text(fields.next()?));
+    let id = text(fields.next()?).parse().ok()?;
+    let device = text(fields.nth(1)?);
+    let root = unescape(fields.next()?);
+    let point = unescape(fields.next()?);
+    let options = text(fields.next()?);
     // Optional fields precede the separator. The source, which follows the type, may be empty.
     let mut fields = fields.skip_while(|field| *field != b"-");
-    let (kind, super_options) = (text(fields.nth(1)?), text(fields.nth(1)?));
+    let kind = text(fields.nth(1)?);
+    let super_options = text(fields.nth(1)?);
     Some(Mount { id, device, root, point, options, kind, super_options })
 }
 

@@ -38,7 +38,10 @@ pub(crate) const USAGE: &str = "usage: muster guard --run-dir DIR --data-dir DIR
 impl Role {
     /// Parses the arguments. Returns `None` if they are invalid.
     pub(crate) fn parse(arguments: &[String]) -> Option<Self> {
-        let (mut run_dir, mut data_dir, mut foreground, mut upgrade) = (None, None, false, false);
+        let mut run_dir = None;
+        let mut data_dir = None;
+        let mut foreground = false;
+        let mut upgrade = false;
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             match argument.as_str() {

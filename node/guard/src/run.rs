@@ -271,7 +271,8 @@ pub(crate) fn keep_files_private() {
 /// See [`crate::spawn_detached`].
 pub(crate) fn spawn_detached(exe: &Path, run_dir: &Path, data_dir: &Path) -> io::Result<()> {
     // The guard's working directory is `/`, so the paths must be absolute.
-    let (run_dir, data_dir) = (&std::path::absolute(run_dir)?, &std::path::absolute(data_dir)?);
+    let run_dir = &std::path::absolute(run_dir)?;
+    let data_dir = &std::path::absolute(data_dir)?;
     let logs = data_dir.join("logs");
     make_directory(&logs, 0o700)?;
     // Captures the guard's output until its log writer has started.

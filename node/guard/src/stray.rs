@@ -22,7 +22,9 @@ pub(crate) fn kill_descendants(spared: &[Pid]) -> bool {
 }
 
 fn kill_all_found(mut look: impl FnMut() -> std::io::Result<Vec<Process>>) -> bool {
-    let (mut clean, mut killed, mut ended) = (0, BTreeSet::new(), BTreeSet::new());
+    let mut clean = 0;
+    let mut killed = BTreeSet::new();
+    let mut ended = BTreeSet::new();
     for _ in 0..ROUNDS_MAX {
         let Ok(found) = look() else { return false };
         let (zombies, living): (Vec<_>, Vec<_>) = found.into_iter().partition(|process| process.zombie);

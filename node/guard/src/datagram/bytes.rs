@@ -75,7 +75,8 @@ impl<'a> Reader<'a> {
     /// addresses.
     pub(super) fn list(&mut self) -> Result<VoterList, DatagramError> {
         let version = self.version()?;
-        let (sets, count) = (usize::from(self.u8()?), usize::from(self.u8()?));
+        let sets = usize::from(self.u8()?);
+        let count = usize::from(self.u8()?);
         if sets > MAX_CONFIGS || count > MAX_LISTED {
             return Err(DatagramError::Malformed);
         }
@@ -83,7 +84,8 @@ impl<'a> Reader<'a> {
         let mut list = VoterList { membership, addresses_revision: version.addresses, voters: Vec::new() };
         for _ in 0..count {
             let node = NodeId(self.u64()?);
-            let (bits, addresses) = (self.u8()?, usize::from(self.u8()?));
+            let bits = self.u8()?;
+            let addresses = usize::from(self.u8()?);
             for (index, set) in list.membership.configs.iter_mut().enumerate() {
                 if bits & (1 << index) != 0 {
                     set.insert(node);

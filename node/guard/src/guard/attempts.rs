@@ -179,7 +179,8 @@ impl Tasks {
     /// Stops the clocks of all attempts for a suspension.
     pub(super) fn pause_attempts(&mut self, now_ns: u64) {
         for attempt in &mut self.attempts {
-            (attempt.paused_ns, attempt.deadline_ns) = (attempt.remaining_ns(now_ns), None);
+            attempt.paused_ns = attempt.remaining_ns(now_ns);
+            attempt.deadline_ns = None;
         }
     }
 

@@ -55,7 +55,8 @@ impl Guard {
         match message {
             FromInit::Hello { notes, takes_deadline, takes_stop, takes_calls, has_reaper } => {
                 if let Some(task) = self.tasks.numbered(number) {
-                    (task.takes_stop, task.takes_calls) = (takes_stop, takes_calls);
+                    task.takes_stop = takes_stop;
+                    task.takes_calls = takes_calls;
                     task.has_reaper = has_reaper;
                 }
                 self.init_is_ready(number, notes, takes_deadline, pid);
@@ -109,7 +110,8 @@ impl Guard {
         }
         let reply = Reply::Started { pid, notes: task.notes.clone() };
         let asked = task.started_for.take();
-        let (slot, generation) = (task.order.slot.clone(), task.order.generation);
+        let slot = task.order.slot.clone();
+        let generation = task.order.generation;
         let event = Event::TaskStarted { slot, generation, task: task.order.task.clone(), pid };
         self.answer(asked, Ok(reply));
         self.push(&event);
@@ -161,7 +163,8 @@ impl Guard {
         if (self.isolation == Isolation::Nothing || was_cut_off) && !self.kill_strays() {
             // Poll the task instead (`Task::is_lost`). The descriptors of an exited init are always ready, so the loop would spin.
             if let Some(task) = self.tasks.numbered(number) {
-                (task.wire, task.pidfd) = (None, None);
+                task.wire = None;
+                task.pidfd = None;
             }
             return;
         }
@@ -173,14 +176,18 @@ impl Guard {
         if !task.is_alive() || task.is_unclean() {
             return;
         }
-        (task.wire, task.pidfd, task.init) = (None, None, None);
-        (task.kill_at_ns, task.kill_init_at_ns) = (None, None);
+        task.wire = None;
+        task.pidfd = None;
+        task.init = None;
+        task.kill_at_ns = None;
+        task.kill_init_at_ns = None;
         // An init reports no exit status if it was killed with its shim.
         task.lapsed |= is_suspending && task.is_bound() && task.how.is_none() && !task.doomed;
         self.resets.adopt(task.forget_suspension());
         if let Some(cgroup) = task.cgroup.take() {
             if let killed @ 1.. = cgroup.killed_for_memory() {
-                let (name, slot) = (&task.order.task, &task.order.slot);
+                let name = &task.order.task;
+                let slot = &task.order.slot;
                 report!("task {name} of {slot}: the kernel killed {killed} of its processes (out of memory)");
                 task.out_of_memory = true;
             }
@@ -208,12 +215,15 @@ impl Guard {
         let refusal = task.refusal.take();
         // A task inherited from the previous guard is not listed after its clean-up, like that guard's other tasks.
         let is_inherited = task.order.spec.argv.is_empty();
-        let (slot, generation) = (task.order.slot.clone(), task.order.generation);
-        let (name, killed) = (task.order.task.clone(), task.killed.clone());
+        let slot = task.order.slot.clone();
+        let generation = task.order.generation;
+        let name = task.order.task.clone();
+        let killed = task.killed.clone();
         if let Some(killed) = &killed {
             report!("killed the remaining processes of task {name} of {slot}: {killed}");
         }
-        let (out_of_memory, lapsed) = (task.out_of_memory, task.lapsed);
+        let out_of_memory = task.out_of_memory;
+        let lapsed = task.lapsed;
         let event = Event::TaskExited {
             slot,
             generation,
@@ -240,7 +250,8 @@ impl Guard {
 
     /// Enforces the tasks' timeouts and removes dead shims. Then advances job attempts, clean-ups, a release and an upgrade.
     pub(super) fn advance_tasks(&mut self, now: HostInstant) {
-        let (mut late, mut hanging) = (Vec::new(), Vec::new());
+        let mut late = Vec::new();
+        let mut hanging = Vec::new();
         for task in self.tasks.with_cleaners_mut().filter(|task| task.is_alive()) {
             if task.grace_ends_ns().is_some_and(|at| at <= now.boottime_ns) {
                 task.kill_at_ns = None;

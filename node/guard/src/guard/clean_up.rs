@@ -178,7 +178,8 @@ impl Guard {
     }
 
     fn start_cleaner(&mut self, number: u64) {
-        let (is_last, output) = (self.stopping.is_some(), self.output_of_cleaner(number));
+        let is_last = self.stopping.is_some();
+        let output = self.output_of_cleaner(number);
         let Some(task) = self.tasks.numbered(number) else { return };
         let Traces::Removing(removal) = &mut task.traces else { return };
         removal.is_last = is_last;
@@ -270,8 +271,10 @@ impl Guard {
             return Ok(());
         }
         report!("task {name} of {slot}: its clean-up command is now '{}'", shown(&declared.argv.join(" ")));
-        (own.argv, own.timeout_ms) = (declared.argv, declared.timeout_ms);
-        (removal.failures, removal.again_at_ns) = (0, 0);
+        own.argv = declared.argv;
+        own.timeout_ms = declared.timeout_ms;
+        removal.failures = 0;
+        removal.again_at_ns = 0;
         self.renew_note();
         self.start_due_cleaners(clock::now());
         Ok(())
@@ -279,8 +282,10 @@ impl Guard {
 
     fn try_removal_now(&mut self, number: u64) {
         if let Some(Traces::Removing(removal)) = self.tasks.numbered(number).map(|task| &mut task.traces) {
-            (removal.cleaner, removal.again_at_ns) = (None, 0);
-            (removal.is_last, removal.given_up) = (false, false);
+            removal.cleaner = None;
+            removal.again_at_ns = 0;
+            removal.is_last = false;
+            removal.given_up = false;
         }
         self.start_due_cleaners(clock::now());
     }
@@ -329,7 +334,8 @@ fn user_of_mount(tasks: &[Task], command: &str) -> Option<String> {
     let is_named = |path: &&String| path.len() > 1 && words.contains(&path.trim_end_matches('/'));
     tasks.iter().filter(|task| task.is_alive() && !task.is_unclean()).find_map(|task| {
         let path = task.order.spec.mounts.iter().find(is_named)?;
-        let (name, slot) = (&task.order.task, &task.order.slot);
+        let name = &task.order.task;
+        let slot = &task.order.slot;
         Some(format!("task {name} of {slot} keeps {path} mounted while it runs (requires_mount)"))
     })
 }

@@ -49,7 +49,8 @@ pub(super) struct Connections {
 impl Connections {
     pub(super) fn of(processes: impl IntoIterator<Item = Pid>) -> Self {
         let until_ns = clock::now().boottime_ns + LIMIT_NS;
-        let (mut found, processes) = (Self::default(), Vec::from_iter(processes));
+        let mut found = Self::default();
+        let processes = Vec::from_iter(processes);
         // A thread that has a page fault in a call on a socket holds the socket's lock, for which the guard must not wait.
         let threads =
             processes.iter().filter_map(|process| fs::read_dir(format!("/proc/{process}/task")).ok());
@@ -142,7 +143,8 @@ fn sequence_numbers(socket: &TcpStream) -> nix::Result<[u32; 2]> {
     };
     let queued = [queued(UNACKNOWLEDGED_BYTES)?, queued(UNSENT_BYTES)?];
     let reuses_address = getsockopt(socket, sockopt::ReuseAddr)?;
-    let (mut end, mut length) = (0_u32, 4);
+    let mut end = 0_u32;
+    let mut length = 4;
     set(libc::TCP_REPAIR, REPAIR_ON)?;
     let read = set(libc::TCP_REPAIR_QUEUE, SEND_QUEUE).and_then(|_| {
         // SAFETY: the kernel writes at most `length` bytes.

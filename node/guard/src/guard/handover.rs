@@ -210,7 +210,8 @@ impl Guard {
         // The epoll set refers to the old signalfd, and must not be inherited by the new binary.
         self.watch = Watch::default();
         // The new binary would not know these descriptors.
-        (self.packet_filter, self.resets) = (None, Resets::default());
+        self.packet_filter = None;
+        self.resets = Resets::default();
         self.end_all_demotions();
         // An older binary learns of a shim's exit only by reaping it.
         reaping::keep_zombies();

@@ -172,13 +172,15 @@ impl Guard {
         if !grant.grant.list.is_well_formed() {
             return bad("the voter list is not well-formed");
         }
-        let (ttl_ms, kill_ms) = (grant.grant.ttl_ms, grant.grant.kill_budget_ms);
+        let ttl_ms = grant.grant.ttl_ms;
+        let kill_ms = grant.grant.kill_budget_ms;
         if grant.grant.heartbeat_ms == 0 || ttl_ms <= kill_ms.saturating_add(grant.grant.heartbeat_ms) {
             return bad("the timing values are inconsistent");
         }
         let now = clock::now();
         if let Some(held) = &mut self.session {
-            let (id, phase) = (held.id(), held.phase(now));
+            let id = held.id();
+            let phase = held.phase(now);
             if id == wanted {
                 return Ok(());
             }

@@ -32,7 +32,8 @@ impl PacketFilter {
     /// # Errors
     /// If the guard may not call bpf(2), or the kernel has no programs for cgroups.
     pub(crate) fn load() -> io::Result<Self> {
-        let (program, license) = (program(), c"");
+        let program = program();
+        let license = c"";
         let address = |pointer: *const u8| (pointer.expose_provenance() as u64).to_ne_bytes();
         let attributes: [&[u8]; 4] = [
             &PROG_TYPE_CGROUP_SKB.to_ne_bytes(),

@@ -59,7 +59,8 @@ impl Guard {
         }
         // A probe gets no cgroup, because the next guard waits for all members of task cgroups to exit.
         let mut probe = self.spawn_in(None, order, Isolation::Nothing, leftovers::PROBE_MARK)?;
-        (probe.cleans, probe.started_for) = (Some(NO_TASK), Some(asked));
+        probe.cleans = Some(NO_TASK);
+        probe.started_for = Some(asked);
         let time_ns = timeout_ms.saturating_mul(1_000_000);
         probe.kill_at_ns = Some(clock::now().boottime_ns.saturating_add(time_ns));
         self.tasks.cleaners.push(probe);

@@ -56,7 +56,9 @@ impl Resets {
     /// Aborts the connections, and returns whether the time has sufficed. `owner` names their processes in the log.
     pub(super) fn abort(&mut self, connections: Connections, owner: &str) -> bool {
         let Connections { all, mut error, .. } = connections;
-        let (mut sockets, mut count, until_ns) = (Sockets::new(), 0, clock::now().boottime_ns + LIMIT_NS);
+        let mut sockets = Sockets::new();
+        let mut count = 0;
+        let until_ns = clock::now().boottime_ns + LIMIT_NS;
         for connection in all {
             if clock::now().boottime_ns > until_ns {
                 error = Some(io::ErrorKind::TimedOut.into());
@@ -114,12 +116,14 @@ impl Resets {
     }
 
     fn send(&mut self, reset: Reset, now_ns: u64) {
-        let (Connection { local, peer, .. }, [lowest, highest]) = (&reset.connection, reset.sequence_numbers);
+        let Connection { local, peer, .. } = &reset.connection;
+        let [lowest, highest] = reset.sequence_numbers;
         let mut host = *peer;
         host.set_port(0);
         // A peer accepts only the exact number. If it expects one in between, it sends an ACK, which the address's owner resets.
         for number in [Some(highest), (lowest != highest).then_some(lowest)].into_iter().flatten() {
-            let (bytes, to) = (segment::reset(*local, *peer, number), SockaddrStorage::from(host));
+            let bytes = segment::reset(*local, *peer, number);
+            let to = SockaddrStorage::from(host);
             let _is_repeated = socket::sendto(reset.socket.as_raw_fd(), &bytes, &to, MsgFlags::MSG_DONTWAIT);
         }
         if reset.repeats > 0 && self.queue.len() < QUEUE_MAX {

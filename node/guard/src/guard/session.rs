@@ -181,7 +181,8 @@ impl Session {
         self.heartbeat_ms = self.lease.heartbeat_ms();
         if let Some(held) = self.lease.epoch().filter(|held| Some(held.epoch) != epoch) {
             report!("session {}: epoch {}, lease of up to {} ms", self.id(), held.epoch.0, held.limit_ms);
-            (self.headroom_ms, self.has_old_deadline) = (u64::MAX, true);
+            self.headroom_ms = u64::MAX;
+            self.has_old_deadline = true;
         }
         if matches!(answer, Answer::Ack(_)) {
             self.acked += 1;

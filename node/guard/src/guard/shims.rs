@@ -184,7 +184,8 @@ impl Shim {
     /// ID, so an earlier one would be taken for this one.
     pub(crate) fn arm_for_resume(&mut self, boottime_ns: u64) -> nix::Result<bool> {
         let is_earlier = self.arm(boottime_ns, true)?;
-        (self.is_postponed, self.requested_resume) = (false, true);
+        self.is_postponed = false;
+        self.requested_resume = true;
         Ok(is_earlier)
     }
 
@@ -351,7 +352,8 @@ impl Shims {
     /// A new session begins: confirmations for the epochs of the previous one, including outstanding ones, no longer count.
     pub(crate) fn forget_epochs(&mut self) {
         for shim in &mut self.all {
-            (shim.requested_epoch, shim.armed_epoch) = (shim.requested_epoch.map(|_| Epoch(0)), None);
+            shim.requested_epoch = shim.requested_epoch.map(|_| Epoch(0));
+            shim.armed_epoch = None;
         }
     }
 

@@ -68,7 +68,8 @@ impl Guard {
         if session.lease.phase(now) >= Phase::Killing {
             return;
         }
-        let (must_suspend, may_resume) = (session.lease.must_suspend(now), session.lease.may_resume(now));
+        let must_suspend = session.lease.must_suspend(now);
+        let may_resume = session.lease.may_resume(now);
         if self.suspension.is_none() && must_suspend && self.has_suspendable_tasks() {
             self.begin_suspension(now);
         }
@@ -118,7 +119,8 @@ impl Guard {
 
     /// Kills the tasks of a slot that depend on the lease, without thawing them. A holder comes after its users (V6).
     pub(super) fn kill_lapsed(&mut self, slot: &SlotId) {
-        let (now_ns, bound) = (clock::now().boottime_ns, self.bound_shims());
+        let now_ns = clock::now().boottime_ns;
+        let bound = self.bound_shims();
         let depends = |task: &Task| task.ends_with_lease() || bound.contains(&task.shim);
         for task in self.tasks.all.iter_mut().rev() {
             if task.order.slot == *slot && task.is_alive() && depends(task) {
@@ -198,8 +200,8 @@ impl Guard {
     fn hold(&mut self, now: HostInstant) {
         let Some(suspension) = &mut self.suspension else { return };
         suspension.resuming_since_ns = None;
-        let (is_due, is_late) =
-            (suspension.verify_at_ns <= now.boottime_ns, suspension.give_up_at_ns <= now.boottime_ns);
+        let is_due = suspension.verify_at_ns <= now.boottime_ns;
+        let is_late = suspension.give_up_at_ns <= now.boottime_ns;
         self.inspect(|task| is_due || !task.is_proven());
         let then = clock::now();
         if is_due && let Some(suspension) = &mut self.suspension {
@@ -256,7 +258,8 @@ impl Guard {
         if self.session.as_mut().is_none_or(|session| session.lease.phase(now) != Phase::Suspended) {
             return;
         }
-        let (bound, shims) = (self.bound_shims(), &self.shims);
+        let bound = self.bound_shims();
+        let shims = &self.shims;
         let is_postponed =
             |task: &Task| shims.bound().any(|shim| shim.number == task.shim && shim.is_postponed());
         let depends = |task: &Task| task.ends_with_lease() || bound.contains(&task.shim);
@@ -320,7 +323,8 @@ impl Guard {
         self.tasks.continue_attempts(now.boottime_ns);
         let Suspensions { resumed, last_ms, total_ms, .. } = &mut self.suspensions;
         *last_ms = duration_ns / NS_PER_MS;
-        (*resumed, *total_ms) = (*resumed + 1, total_ms.saturating_add(*last_ms));
+        *resumed += 1;
+        *total_ms = total_ms.saturating_add(*last_ms);
         report!("resumed after a suspension of {last_ms} ms");
     }
 

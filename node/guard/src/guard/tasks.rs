@@ -225,8 +225,11 @@ impl Task {
         if matches!(kernel::wait_readable(holder.as_fd(), 0), Ok(true)) {
             return false;
         }
-        (self.wire, self.pidfd, self.init) = (None, Some(holder), None);
-        (self.kill_at_ns, self.kill_init_at_ns) = (None, Some(now_ns.saturating_add(RELEASE_TIMEOUT_NS)));
+        self.wire = None;
+        self.pidfd = Some(holder);
+        self.init = None;
+        self.kill_at_ns = None;
+        self.kill_init_at_ns = Some(now_ns.saturating_add(RELEASE_TIMEOUT_NS));
         true
     }
 
@@ -466,7 +469,8 @@ impl Tasks {
         for task in self.all.iter().filter(|task| task.is_alive()) {
             if !entries.iter().any(|entry| entry.slot == task.order.slot) {
                 let exclusive = task.order.binding == Binding::Exclusive;
-                let (slot, generation) = (task.order.slot.clone(), task.order.generation);
+                let slot = task.order.slot.clone();
+                let generation = task.order.generation;
                 entries.push(InventoryEntry { slot, generation, exclusive });
             }
         }

@@ -52,7 +52,9 @@ enum Kept {
 
 impl<S> Default for Watch<S> {
     fn default() -> Self {
-        let (busy, listed, former) = (Vec::new(), Vec::new(), Vec::new());
+        let busy = Vec::new();
+        let listed = Vec::new();
+        let former = Vec::new();
         Self { busy, listed, former, kept: Kept::No, polled: Vec::new(), ready: Vec::new() }
     }
 }

@@ -239,7 +239,8 @@ pub(crate) fn environment(
     ] {
         let Some(name) = name else { continue };
         let path = directories::provide(base, name, identity.map(Identity::ids), None).map_err(|error| {
-            let (key, fault) = (variable.to_lowercase(), format!("cannot create {base}/{name}: {error}"));
+            let key = variable.to_lowercase();
+            let fault = format!("cannot create {base}/{name}: {error}");
             Failure::of(&key, &fault, errno_of(&error))
         })?;
         all.insert(variable.to_owned(), path.display().to_string().into());

@@ -201,7 +201,8 @@ fn live(
     // In particular, close the init's socket to the guard: its hang-up tells the guard that the init has exited.
     kernel::close_from(2, false);
     nix::sys::prctl::set_name(c"muster-log")?;
-    let (from_task, wire) = (kernel::inherited(0), kernel::inherited(1));
+    let from_task = kernel::inherited(0);
+    let wire = kernel::inherited(1);
     let (waiting, to_disk) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
     // Keep the default size on failure: an unprivileged user may have reached the limit on pipe memory.
     let _smaller = nix::fcntl::fcntl(&to_disk, nix::fcntl::FcntlArg::F_SETPIPE_SZ(WAITING_BYTES));

@@ -53,7 +53,8 @@ pub fn text(mac: Mac) -> String {
 
 /// Parses a frame. Returns `None` if it does not concern `address`, or was sent from one of the `own` MAC addresses.
 pub fn read(frame: &[u8], address: IpAddr, own: &[Mac]) -> Option<NeighbourMessage> {
-    let (kind, payload) = (frame.get(12..14)?, frame.get(14..)?);
+    let kind = frame.get(12..14)?;
+    let payload = frame.get(14..)?;
     let message = match address {
         IpAddr::V4(address) if kind == ARP => read_arp(payload, address),
         IpAddr::V6(address) if kind == IPV6 => read_ndp(frame.get(6..12)?.try_into().ok()?, payload, address),
@@ -66,7 +67,8 @@ pub fn read(frame: &[u8], address: IpAddr, own: &[Mac]) -> Option<NeighbourMessa
 
 fn read_arp(arp: &[u8], address: Ipv4Addr) -> Option<NeighbourMessage> {
     let by = arp.get(8..14)?.try_into().ok()?;
-    let (from, about) = (arp.get(14..18)?, arp.get(24..28)?);
+    let from = arp.get(14..18)?;
+    let about = arp.get(24..28)?;
     if arp.get(..6)? != ARP_HEAD {
         return None;
     }
@@ -112,7 +114,8 @@ pub fn request(target: IpAddr, own: Mac, source: IpAddr) -> Vec<u8> {
             arp(BROADCAST_MAC, REQUEST, (own, source), (ZERO_MAC, target))
         }
         (IpAddr::V6(target), IpAddr::V6(source)) => {
-            let (group, body) = (group_of(target), [&solicitation(target)[..], &SOURCE_MAC, &own].concat());
+            let group = group_of(target);
+            let body = [&solicitation(target)[..], &SOURCE_MAC, &own].concat();
             ndp((own, source), (mac_of(group), group), &body)
         }
         _ => question(target, own),
@@ -169,7 +172,8 @@ fn mac_of(group: Ipv6Addr) -> Mac {
 
 fn ndp(from: (Mac, Ipv6Addr), to: (Mac, Ipv6Addr), icmp: &[u8]) -> Vec<u8> {
     let length = u8::try_from(icmp.len()).unwrap_or(u8::MAX);
-    let (source, target) = (from.1.octets(), to.1.octets());
+    let source = from.1.octets();
+    let target = to.1.octets();
     let counted = [&source[..], &target, &[0, 0, 0, length, 0, 0, 0, ICMPV6], icmp].concat();
     let [high, low] = checksum(&counted).to_be_bytes();
     let (head, rest) = icmp.split_at(2);

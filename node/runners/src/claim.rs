@@ -71,7 +71,8 @@ pub fn run(args: &ClaimArgs, log: impl Fn(&str)) -> io::Result<()> {
     let provider = Provider { name: &args.provider, timeout, secrets };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let listener = UnixListener::bind(format!("\0{}", args.socket))?;
-        let (report, confirmed) = (watch::Sender::new(Report::default()), watch::Sender::new(false));
+        let report = watch::Sender::new(Report::default());
+        let confirmed = watch::Sender::new(false);
         let start_wait = Duration::from_millis(args.start_wait_ms.into());
         let never = tokio::select! {
             never = keep(&provider, &report, &confirmed, &log) => never,
@@ -89,7 +90,9 @@ async fn keep(
     confirmed: &watch::Sender<bool>,
     log: &dyn Fn(&str),
 ) -> Infallible {
-    let (start, mut machine, mut call) = (clock::monotonic(), Machine::default(), Call::Read);
+    let start = clock::monotonic();
+    let mut machine = Machine::default();
+    let mut call = Call::Read;
     let mut targets = Targets::default();
     loop {
         let began = start.elapsed();
@@ -140,7 +143,8 @@ async fn become_ready(
 
 /// Sends the report to the agent that connected last, at once and after each call.
 async fn serve(listener: &UnixListener, agent_user: u32, report: &watch::Sender<Report>) -> Infallible {
-    let (mut agent, mut changes) = (None::<Connection>, report.subscribe());
+    let mut agent = None::<Connection>;
+    let mut changes = report.subscribe();
     loop {
         let received = async {
             match &mut agent {

@@ -191,7 +191,8 @@ async fn hold(
 ) -> Result<i32, HoldError> {
     // Handle signals from here on, so that one that arrives while secrets are on the host does not leave them there.
     let mut signals = Signals::listen().map_err(failed("install signal handlers"))?;
-    let (wanted, name) = (order.engine.into(), order.name.clone());
+    let wanted = order.engine.into();
+    let name = order.name.clone();
     let secrets: Vec<String> = order.secrets.values().chain(order.secret_env.values()).cloned().collect();
     let (begun, membership) = tokio::select! {
         begun = begin(order, namespace, volumes) => begun.map_err(|error| error.without(&secrets))?,
@@ -233,7 +234,8 @@ async fn begin(
         host["NetworkMode"] = json!(format!("container:{id}"));
     }
     let begun = loop {
-        let (mut container, (place, path)) = (order.container.clone(), place(&order, &image, namespace)?);
+        let mut container = order.container.clone();
+        let (place, path) = place(&order, &image, namespace)?;
         if let Some(launcher) = &launcher {
             launcher.put_into(&mut container);
         }

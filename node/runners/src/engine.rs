@@ -154,7 +154,8 @@ impl Engine {
     /// # Errors
     /// [`EngineError`].
     pub async fn ask(&self, question: EngineRequest<'_>) -> Result<Value, EngineError> {
-        let (step, limit) = (question.step, question.limit);
+        let step = question.step;
+        let limit = question.limit;
         let answering = async { self.open(question).await?.whole().await };
         let silent = |_| EngineError::Silent { engine: self.kind, step, limit };
         let bytes = task_clock::timeout(limit, answering).await.map_err(silent)??;
@@ -183,7 +184,8 @@ impl Engine {
     ) -> Result<Stream, EngineError> {
         let auth = credentials.map(Credentials::header);
         let header = auth.as_ref().map(|value| ("x-registry-auth", value.as_str()));
-        let (step, limit) = (question.step, question.limit);
+        let step = question.step;
+        let limit = question.limit;
         let silent = |_| EngineError::Silent { engine: self.kind, step, limit };
         let asking = async {
             match http::ask(*self, &question, header.as_slice()).await {

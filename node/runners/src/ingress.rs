@@ -68,11 +68,10 @@ pub fn run(arguments: Arguments) -> io::Result<()> {
 async fn serve(Arguments { socket, agent_user, id, label }: Arguments) -> io::Result<()> {
     let mut termination = signal(SignalKind::terminate())?;
     let listener = tokio::net::UnixListener::bind(format!("\0{socket}"))?;
-    let (wanted, report) = (
-        watch::Sender::new(None),
-        watch::Sender::new(Report { label, can_steer: true, ..Report::default() }),
-    );
-    let (steering, current) = (watch::Sender::new(None), watch::Sender::new(None));
+    let wanted = watch::Sender::new(None);
+    let report = watch::Sender::new(Report { label, can_steer: true, ..Report::default() });
+    let steering = watch::Sender::new(None);
+    let current = watch::Sender::new(None);
     directory::remove_leftovers(&id);
     let mut supervisor = Supervisor::new(id, wanted.subscribe(), report.clone(), current.clone());
     tokio::select! {

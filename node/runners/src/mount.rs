@@ -284,7 +284,9 @@ impl Order {
 
     fn mount_by_kernel(&self) -> Result<(), Failed> {
         let Options { flags, data } = Options::read(&self.options);
-        let (device, path, kind) = (self.device.as_str(), self.path.as_str(), self.kind.as_str());
+        let device = self.device.as_str();
+        let path = self.path.as_str();
+        let kind = self.kind.as_str();
         mount(Some(device), path, Some(kind), flags, Some(data.as_str())).map_err(failure_of)
     }
 

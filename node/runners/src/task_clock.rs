@@ -75,7 +75,8 @@ pub(crate) fn now() -> Instant {
 
 /// Like [`tokio::time::timeout`], but a freeze uses up at most one slice of the limit.
 pub(crate) async fn timeout<F: Future>(limit: Duration, future: F) -> Result<F::Output, Elapsed> {
-    let (mut future, mut left) = (pin!(future), limit);
+    let mut future = pin!(future);
+    let mut left = limit;
     loop {
         let slice = if limit < UNSLICED { left.min(SLICE) } else { left };
         left -= slice;

@@ -193,7 +193,8 @@ pub fn run(vip: &VipSpec, log: impl Fn(&str)) -> Result<(), HoldError> {
     if !vip.announce {
         return unannounced::hold(vip.address, &orders, &log);
     }
-    let (interfaces, address) = (Interfaces::read()?, vip.address);
+    let interfaces = Interfaces::read()?;
+    let address = vip.address;
     let link = Link::open(vip, interfaces.check(vip)?, interfaces.macs())?;
     if vip.prefix_length.is_none() && !interfaces.is_on_link(&link.interface.name, address) {
         log(&format!(

@@ -230,7 +230,8 @@ async fn both<T>(
     restic: impl Future<Output = Result<T, Error>>,
     command: impl Future<Output = Result<(), Error>>,
 ) -> Result<T, Error> {
-    let (mut restic, mut command) = (pin!(restic), pin!(command));
+    let mut restic = pin!(restic);
+    let mut command = pin!(command);
     tokio::select! {
         result = &mut restic => match result {
             Ok(value) => command.await.map(|()| value),

@@ -62,7 +62,8 @@ pub fn run(arguments: &Arguments) -> Result<(), Error> {
 
 async fn attempt(order: &JobOrder, listener: UnixListener, agent_user: u32) -> Result<(), String> {
     let clean = |text: &str| redact(&order.access, text).chars().take(MAX_TEXT_CHARS).collect::<String>();
-    let (reports, (progress, mut steps)) = (watch::Sender::new(None), watch::channel(None::<String>));
+    let reports = watch::Sender::new(None);
+    let (progress, mut steps) = watch::channel(None::<String>);
     let receipt = tokio::spawn(serve(listener, agent_user, reports.subscribe()));
     let forward = async {
         let mut last = None;

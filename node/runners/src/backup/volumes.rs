@@ -67,7 +67,8 @@ impl Restorer<'_> {
 
     async fn restore_backup(&self, backup: TakenBackup) -> Result<JobOutcome, Error> {
         self.on_disk(Staging::delete).await?;
-        let (bytes, point) = (backup.bytes, backup.time);
+        let bytes = backup.bytes;
+        let point = backup.time;
         let has_space = self.on_disk(move |staging| staging.check_space(bytes)).await;
         has_space.map_err(|error| Error::Full(error.to_string()))?;
         let prepare = async {

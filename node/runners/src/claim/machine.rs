@@ -88,7 +88,9 @@ impl Machine {
                 ("the address points elsewhere after a successful take".to_owned(), Duration::ZERO)
             }
             Outcome::Written => {
-                (self.has_written, self.may_have_written, self.is_verifying) = (true, true, true);
+                self.has_written = true;
+                self.may_have_written = true;
+                self.is_verifying = true;
                 return Next(Duration::ZERO, Call::Read);
             }
             Outcome::Conflict => {
@@ -114,7 +116,9 @@ impl Machine {
         if std::mem::take(&mut self.may_have_written) && self.first_confirmed.is_some() {
             self.repairs += 1;
         }
-        (self.is_confirmed, self.setbacks, self.failure) = (true, None, None);
+        self.is_confirmed = true;
+        self.setbacks = None;
+        self.failure = None;
         let is_watchful = now < *self.first_confirmed.get_or_insert(now) + WATCHFUL_FOR;
         Next(if is_watchful { WATCHFUL_PAUSE } else { CALM_PAUSE }, Call::Read)
     }

@@ -39,10 +39,8 @@ impl Membership {
     /// Connects a new container to all its networks but the first.
     pub async fn connect(&self, engine: &Engine, id: &str) -> Result<(), EngineError> {
         for Endpoint { network, settings } in &self.further {
-            let (path, body) = (
-                format!("/networks/{network}/connect"),
-                json!({ "Container": id, "EndpointConfig": settings }),
-            );
+            let path = format!("/networks/{network}/connect");
+            let body = json!({ "Container": id, "EndpointConfig": settings });
             // Podman's response is not JSON.
             leftovers::command(engine, "connecting the container to a network", &path, Some(&body)).await?;
         }
@@ -166,7 +164,8 @@ async fn networks(engine: &Engine, label: &str) -> Result<Vec<Value>, EngineErro
 
 /// Removes the containers, the holder and the networks of an instance that has no running task.
 async fn remove(engine: &Engine, instance: &str) -> Result<(), EngineError> {
-    let (begin, label) = (task_clock::now(), format!("{GROUP_LABEL}={instance}"));
+    let begin = task_clock::now();
+    let label = format!("{GROUP_LABEL}={instance}");
     loop {
         let mut refusal = None;
         let mut note = |outcome| match outcome {

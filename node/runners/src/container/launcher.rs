@@ -85,10 +85,12 @@ impl Launcher {
         if order.secret_env.is_empty() {
             return Ok(None);
         }
-        let (container, image) = (&order.container, &image["Config"]);
+        let container = &order.container;
+        let image = &image["Config"];
         let preload = words(&container["Env"]).chain(words(&image["Env"])).find_map(preloaded);
         let preload = preload.map(|list| (PRELOAD.to_owned(), list.to_owned()));
-        let (command, has_preload) = (own_command(container, image), preload.is_some());
+        let command = own_command(container, image);
+        let has_preload = preload.is_some();
         let variables: BTreeMap<String, String> =
             preload.into_iter().chain(order.secret_env.clone()).collect();
         order.secrets.insert(FILE.to_owned(), serde_json::to_string(&variables)?);

@@ -85,7 +85,8 @@ pub(super) async fn remove(engine: &Engine, id: &str) -> Result<(), EngineError>
 pub(super) async fn create(engine: &Engine, name: &str, container: &Value) -> Result<String, EngineError> {
     match create_as(engine, name, container).await {
         Err(EngineError::Refused { message, .. }) if message.contains("already in use") => {
-            let (other, mut container) = (format!("{name}.{:x}", clock::wall_now().0), container.clone());
+            let other = format!("{name}.{:x}", clock::wall_now().0);
+            let mut container = container.clone();
             container["Labels"][NAME_LABEL] = json!(name);
             eprintln!("muster: an earlier container still has the name {name}; this one is named {other}");
             create_as(engine, &other, &container).await

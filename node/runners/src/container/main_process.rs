@@ -27,7 +27,8 @@ pub struct MainProcess {
 impl MainProcess {
     /// Finds the process with this ID on the host. `is_nested`: it is expected one namespace below this process.
     pub fn find(number: i64, is_nested: bool) -> io::Result<Found> {
-        let (depth, all) = (numbers("self")?.len(), numbers(&number.to_string())?);
+        let depth = numbers("self")?.len();
+        let all = numbers(&number.to_string())?;
         if all.len() == depth + usize::from(is_nested)
             && let Some(own) = depth.checked_sub(1).and_then(|level| all.get(level))
             && let Ok(process) = Process::open(*own)

@@ -175,7 +175,8 @@ impl Order {
     /// If it cannot be serialised.
     pub fn variables(&self) -> serde_json::Result<Vec<(String, String)>> {
         let text = serde_json::to_string(self)?;
-        let (mut rest, mut all) = (text.as_str(), Vec::new());
+        let mut rest = text.as_str();
+        let mut all = Vec::new();
         while !rest.is_empty() {
             let end = (0..=rest.len().min(VARIABLE_BYTES_MAX)).rev().find(|at| rest.is_char_boundary(*at));
             let (piece, after) = rest.split_at(end.unwrap_or_default());

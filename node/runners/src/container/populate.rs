@@ -75,7 +75,8 @@ impl Volumes {
 
 /// Opens a file in another mount namespace.
 fn among_mounts(namespace: &Path, open: impl FnOnce() -> io::Result<File>) -> io::Result<File> {
-    let (other, own) = (File::open(namespace)?, File::open("/proc/self/ns/mnt")?);
+    let other = File::open(namespace)?;
+    let own = File::open("/proc/self/ns/mnt")?;
     unshare(CloneFlags::CLONE_FS)?;
     setns(other, CloneFlags::CLONE_NEWNS)?;
     let opened = open();
@@ -115,7 +116,8 @@ fn names(directory: &File) -> io::Result<impl Iterator<Item = io::Result<CString
 
 /// Whether a directory and everything in it belongs to root, and no file in it has content.
 fn is_unused(volume: &File) -> io::Result<bool> {
-    let (mut pending, mut count) = (vec![volume.try_clone()?], 0);
+    let mut pending = vec![volume.try_clone()?];
+    let mut count = 0;
     while let Some(parent) = pending.pop() {
         if parent.metadata()?.uid() != 0 {
             return Ok(false);
@@ -166,7 +168,8 @@ fn copy_entry(source: &File, target: &File, name: &CStr, depth: usize) -> io::Re
         }
         FileType::Symlink => {
             symlinkat(readlinkat(source, name, Vec::new())?, target, name)?;
-            let (user, group) = (Uid::from_raw(entry.st_uid), Gid::from_raw(entry.st_gid));
+            let user = Uid::from_raw(entry.st_uid);
+            let group = Gid::from_raw(entry.st_gid);
             Ok(chownat(target, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?)
         }
         _ => Ok(()),

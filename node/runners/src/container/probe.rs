@@ -158,7 +158,8 @@ async fn test(engine: &Engine, request: &Request, namespace: &Namespace) -> Answ
     let mut findings = Findings::default();
     for step in [Step::Publish, Step::Bridge, Step::Start].into_iter().filter(|step| *step <= request.last) {
         remove_containers(engine).await?;
-        let (begin, mut container) = (task_clock::now(), description(step, address));
+        let begin = task_clock::now();
+        let mut container = description(step, address);
         namespace::put_into(&namespace.of_task()?, &mut container, engine.kind);
         let id = match start(engine, &container).await {
             Err(EngineError::Refused { message, .. }) if is_conclusive(&message) => {

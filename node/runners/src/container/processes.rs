@@ -28,7 +28,8 @@ pub(super) fn leader_of(command: &Value) -> Option<i32> {
 
 /// The ID that a process has in its own PID namespace, if that is outside the task's, where [`kill`] cannot reach it.
 pub(super) fn id_outside_task(pid: i32) -> Option<i32> {
-    let (depth, entry) = (own_depth().ok()?, Entry::read(&pid.to_string())?);
+    let depth = own_depth().ok()?;
+    let entry = Entry::read(&pid.to_string())?;
     entry.pids.last().copied().filter(|_| entry.open(depth).is_none())
 }
 
@@ -132,7 +133,8 @@ impl Entry {
         let read = || std::fs::read(format!("/proc/{}/environ", self.pid()));
         let environment = read().or_else(|_| {
             // A guard that an older unit has started lacks CAP_SYS_PTRACE, without which only the same user may read the file.
-            let (gid, uid) = (setfsgid(self.gid), setfsuid(self.uid));
+            let gid = setfsgid(self.gid);
+            let uid = setfsuid(self.uid);
             let environment = read();
             setfsuid(uid);
             setfsgid(gid);

@@ -107,7 +107,8 @@ async fn serve_udp(socket: Arc<UdpSocket>, routes: Arc<Routes>) {
             continue;
         };
         query.truncate(length);
-        let (socket, routes) = (Arc::clone(&socket), Arc::clone(&routes));
+        let socket = Arc::clone(&socket);
+        let routes = Arc::clone(&routes);
         tokio::spawn(async move {
             if let Some(response) = routes.answer(&query, Transport::Udp).await {
                 let _client_gone = socket.send_to(&response, client).await;
@@ -218,7 +219,8 @@ struct Question<'a> {
 
 impl<'a> Question<'a> {
     fn parse(query: &'a [u8]) -> Option<Self> {
-        let (mut labels, mut at) = (Vec::new(), HEADER_BYTES);
+        let mut labels = Vec::new();
+        let mut at = HEADER_BYTES;
         while let length @ 1.. = usize::from(*query.get(at)?) {
             labels.push(query.get(at + 1..=at + length)?);
             at += 1 + length;

@@ -94,7 +94,8 @@ fn prepare_and_run(socket: &Path, command: &[String]) -> Result<i32, HoldError> 
 /// Receives the agent's end of the watcher's socket, which stays open until this process exits.
 fn connect(socket: &Path) -> io::Result<UnixStream> {
     let agent = UnixStream::connect(socket)?;
-    let (mut byte, mut control) = ([0], nix::cmsg_space!([RawFd; 1]));
+    let mut byte = [0];
+    let mut control = nix::cmsg_space!([RawFd; 1]);
     let mut buffers = [IoSliceMut::new(&mut byte)];
     recvmsg::<()>(agent.as_raw_fd(), &mut buffers, Some(&mut control), MsgFlags::MSG_CMSG_CLOEXEC)?;
     agent.set_nonblocking(true)?;
@@ -174,7 +175,8 @@ impl<'a> Session<'a> {
         let mut options = json!({ "Detach": false, "Tty": self.has_terminal });
         if let Some((rows, columns)) = terminal::size() {
             // Podman's equivalent of `ConsoleSize`.
-            (options["h"], options["w"]) = (json!(rows), json!(columns));
+            options["h"] = json!(rows);
+            options["w"] = json!(columns);
         }
         let request = EngineRequest {
             step: "starting a command",

@@ -37,10 +37,12 @@ pub(super) fn create_directories(layout: &Layout) -> Result<(), Failure> {
 /// Writes the complete set of files, as it would be after the job, for the validation commands.
 pub(super) fn candidates(job: &Job) -> Result<(), Failure> {
     remove_candidates(&job.layout)?;
-    let (installed, candidates) = (job.layout.installed(), job.layout.candidates());
+    let installed = job.layout.installed();
+    let candidates = job.layout.candidates();
     open_directory(&candidates.relative, true).map_err(failed(None, "create", &candidates.relative))?;
     for file in &job.files {
-        let (current, path) = (installed.locate(&file.path), candidates.locate(&file.path));
+        let current = installed.locate(&file.path);
+        let path = candidates.locate(&file.path);
         let bytes = match &file.content {
             Some(content) => content.as_str().as_bytes().to_vec(),
             None => Entry::open(&current, false)
@@ -63,7 +65,8 @@ fn with_candidate_paths(text: String, job: &Job) -> String {
     if job.layout.is_container {
         return text;
     }
-    let (visible, candidates) = (job.layout.visible(), job.layout.candidates());
+    let visible = job.layout.visible();
+    let candidates = job.layout.candidates();
     let absolute = job.files.iter().filter(|file| job.layout.is_on_host(&file.path));
     let absolute = absolute.map(|file| (file.path.clone(), candidates.locate(&file.path)));
     let paths = absolute.chain([(visible.relative.display().to_string(), candidates.relative.clone())]);
@@ -73,7 +76,8 @@ fn with_candidate_paths(text: String, job: &Job) -> String {
 /// Replaces a path where it is not part of a longer name.
 fn replace_path(text: &str, from: &str, to: &str) -> String {
     let is_name = |c: char| c.is_alphanumeric() || "._-".contains(c);
-    let (mut replaced, mut copied) = (String::new(), 0);
+    let mut replaced = String::new();
+    let mut copied = 0;
     for (start, _) in text.match_indices(from) {
         let end = start + from.len();
         if !text[..start].ends_with(is_name) && !text[end..].starts_with(is_name) {
@@ -99,8 +103,8 @@ pub(super) fn files(job: &Job) -> Result<(), Failure> {
     }
     for file in &job.files {
         let Some(text) = &file.content else { continue };
-        let (path, content) =
-            (layout.installed().locate(&file.path), content(job, file, text.as_str().as_bytes())?);
+        let path = layout.installed().locate(&file.path);
+        let content = content(job, file, text.as_str().as_bytes())?;
         let written = Entry::open(&path, true).and_then(|entry| {
             if layout.is_on_host(&file.path) {
                 entry.take_over()?;

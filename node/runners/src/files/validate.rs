@@ -23,7 +23,8 @@ pub(super) fn run(job: &Job) -> Result<(), Failure> {
     for validation in &job.validations {
         let mut spec = validation.command.clone();
         if job.account.unit.is_some() {
-            (spec.user, spec.group) = (job.account.user.clone(), job.account.group.clone());
+            spec.user = job.account.user.clone();
+            spec.group = job.account.group.clone();
         }
         let step = Step { program: spec.argv.first().cloned().unwrap_or_default(), spec, ..Step::default() };
         let mut output = Vec::new();

@@ -117,10 +117,13 @@ impl ProcessEnvironment {
         let env = spec.env.iter().map(|(name, value)| (name.clone(), value.as_str().to_owned())).collect();
         spec.argv = line.arguments(&env);
         let listener = report::Listener::bind().map_err(|error| format!("cannot bind a socket: {error}"))?;
-        let (program, report) = (Some(line.program.clone()), Some(listener.name.clone()));
+        let program = Some(line.program.clone());
+        let report = Some(listener.name.clone());
         let mut order = Order { program, report, ..self.order.clone() };
         if line.as_root {
-            (spec.user, spec.group, spec.low_ports) = (None, None, false);
+            spec.user = None;
+            spec.group = None;
+            spec.low_ports = false;
             order.groups.clear();
         }
         if line.is_unconfined {
@@ -149,7 +152,8 @@ fn directories(work: &RunPlan, spec: &TaskSpec) -> Result<BTreeMap<&'static str,
         // The unit's user may read its configuration, but not change it.
         let roots = TaskSpec::default();
         let owner = if directory.variable == "CONFIGURATION_DIRECTORY" { &roots } else { spec };
-        let (base, name) = (directory.base, directory.name.as_str());
+        let base = directory.base;
+        let name = directory.name.as_str();
         // The directory's own owner changes last, so that an interrupted change is repeated.
         if let Ok(now) = Path::new(base).join(name).metadata()
             && let Some(ids) = Identity::find(owner, &[])?.ids()
@@ -184,7 +188,8 @@ fn limit(limit: &Limit) -> io::Result<()> {
         "LimitSIGPENDING" => Resource::RLIMIT_SIGPENDING,
         _ => return Ok(()),
     };
-    let (soft, hard) = (limit.soft.unwrap_or(RLIM_INFINITY), limit.hard.unwrap_or(RLIM_INFINITY));
+    let soft = limit.soft.unwrap_or(RLIM_INFINITY);
+    let hard = limit.hard.unwrap_or(RLIM_INFINITY);
     match setrlimit(resource, soft, hard) {
         Err(Errno::EPERM) => {
             let (_, most) = getrlimit(resource)?;

@@ -30,7 +30,8 @@ pub(super) async fn run(
     mut wanted: watch::Receiver<Option<Arc<Steering>>>,
     current: watch::Receiver<Option<PathBuf>>,
 ) {
-    let (mut loaded, mut previous) = (Loaded::default(), None::<String>);
+    let mut loaded = Loaded::default();
+    let mut previous = None::<String>;
     while wanted.changed().await.is_ok() {
         let steering = wanted.borrow_and_update().clone();
         let socket = current.borrow().clone();

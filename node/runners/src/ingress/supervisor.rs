@@ -115,7 +115,8 @@ impl Supervisor {
     }
 
     async fn converge(&mut self, wanted: &Configuration) {
-        let (started, program) = (clock::monotonic(), Program::find(&wanted.program));
+        let started = clock::monotonic();
+        let program = Program::find(&wanted.program);
         let is_wanted =
             |it: &Accepted| it.configuration.digest == wanted.digest && Some(&it.program) == program.as_ref();
         if self.current.is_some() && self.accepted.as_ref().is_some_and(is_wanted) {
@@ -139,7 +140,8 @@ impl Supervisor {
         self.sockets.keep_only(self.current.as_ref().and(self.accepted.as_ref()).map(|it| &it.configuration));
         let pause = if failure.is_some() { TICK } else { reload_pause(self.retiring.len()) };
         let now = clock::monotonic();
-        (self.failure, self.next_load) = (failure, now + pause.max((now - started) * LOAD_PAUSE_FACTOR));
+        self.failure = failure;
+        self.next_load = now + pause.max((now - started) * LOAD_PAUSE_FACTOR);
     }
 
     /// Starts a process with this configuration, and retires the current one. The error is a [`Report::failure`].
@@ -195,7 +197,8 @@ impl Supervisor {
             log(format_args!("killing the oldest of {} retiring HAProxy processes", self.retiring.len()));
             self.retiring.pop_front();
         }
-        (self.accepted, self.silence) = (Some(Accepted { configuration, program }), None);
+        self.accepted = Some(Accepted { configuration, program });
+        self.silence = None;
         Ok(())
     }
 

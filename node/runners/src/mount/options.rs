@@ -31,7 +31,8 @@ pub(super) struct Options {
 
 impl Options {
     pub(super) fn read(text: &str) -> Self {
-        let (mut flags, mut data) = (MsFlags::empty(), Vec::new());
+        let mut flags = MsFlags::empty();
+        let mut data = Vec::new();
         for word in text.split(',').map(str::trim) {
             if let Some((_, _, flag)) = FLAGS.iter().find(|(name, _, _)| *name == word) {
                 flags |= *flag;

@@ -49,7 +49,8 @@ async fn execute(program: &str, server: &str, directory: &Path) -> io::Result<(E
     let mut command = tokio::process::Command::new(program);
     command.arg("get").env(CONFIG_VARIABLE, directory);
     let process = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()))?;
-    let (keep, expiry) = (Keep::First(MAX_OUTPUT_BYTES), tokio::time::sleep(HELPER_TIME));
+    let keep = Keep::First(MAX_OUTPUT_BYTES);
+    let expiry = tokio::time::sleep(HELPER_TIME);
     let ended = process.finish(&[server], keep, Leftovers::Await, expiry).await?;
     Ok((ended.status.ok_or(ErrorKind::TimedOut)?, ended.stdout))
 }
@@ -59,7 +60,8 @@ fn parse(output: &[u8]) -> Option<Credentials> {
     // Docker matches the names of fields without regard to case.
     let field =
         |name: &str| answer.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?.1.as_str();
-    let (secret, empty) = (field("Secret")?.into(), Credentials::default());
+    let secret = field("Secret")?.into();
+    let empty = Credentials::default();
     Some(match field("Username").unwrap_or_default() {
         TOKEN_USER => Credentials { identitytoken: secret, ..empty },
         username => Credentials { username: username.into(), password: secret, ..empty },

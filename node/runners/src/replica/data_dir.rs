@@ -171,7 +171,8 @@ impl DataDir {
         let Some(stored) = stored else { return Ok(this) };
         if stored.anchor.is_some() && stored.anchor == this.read_anchor() {
             this.data = if stored.is_partial { Data::Partial } else { Data::Present };
-            (this.is_disposable, this.record) = (stored.is_partial, stored);
+            this.is_disposable = stored.is_partial;
+            this.record = stored;
         } else {
             log_line(format_args!(
                 "{} was restored or moved; it does not count in elections until it has caught up",
@@ -239,7 +240,8 @@ impl DataDir {
     }
 
     fn claim_with(&mut self, notes: Notes, identity: Option<String>, is_partial: bool) -> Result<(), Error> {
-        let (set, anchor) = (self.record.set.clone(), self.read_anchor());
+        let set = self.record.set.clone();
+        let anchor = self.read_anchor();
         self.store(Record { set, copy: random()?, is_partial, anchor, identity, notes })?;
         self.is_disposable = is_partial;
         self.clear_journal()

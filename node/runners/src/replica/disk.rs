@@ -344,7 +344,8 @@ impl Monitor {
             return Err(None);
         };
         let Some(mut input) = job.0.stdin.take() else { return Err(None) };
-        let (is_sent, started) = (input.write_all(content).await.is_ok(), task_clock::now());
+        let is_sent = input.write_all(content).await.is_ok();
+        let started = task_clock::now();
         drop(input);
         let mut blocked = Duration::ZERO;
         let completed = device.and_then(device::requests).map(|requests| requests.completed);

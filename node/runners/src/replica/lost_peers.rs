@@ -41,7 +41,8 @@ pub(super) async fn watch() {
         // The filter may kill a process that calls pidfd_getfd.
         return log_line("this task has a system call filter, so only keepalives detect lost clients");
     }
-    let (mut known, mut has_failed) = (Silences::new(), false);
+    let mut known = Silences::new();
+    let mut has_failed = false;
     loop {
         if known.is_empty() {
             tokio::time::sleep(INTERVAL).await;

@@ -217,7 +217,9 @@ pub(super) async fn sweep(
     loop {
         sleep(SWEEP_INTERVAL).await;
         let sets = directives.borrow().as_ref().map(|directive| disposable(directive, &reports.borrow()));
-        let (data, external, runtime) = (data.clone(), external.clone(), tokio::runtime::Handle::current());
+        let data = data.clone();
+        let external = external.clone();
+        let runtime = tokio::runtime::Handle::current();
         // The worker thread must serve the agent while the disk hangs.
         let work = move || runtime.block_on(delete_all(&data, &external, &sets.unwrap_or_default()));
         let failures = tokio::task::spawn_blocking(work).await.unwrap_or_default();

@@ -388,7 +388,8 @@ impl Backend for Postgres {
     }
 
     async fn stop(&mut self) {
-        (self.hold, self.archiver.probe) = (None, None);
+        self.hold = None;
+        self.archiver.probe = None;
         self.outcomes.forget(Test::ArchiveRead);
         self.outcomes.set_findings(Vec::new());
         if self.role == Role::Primary {

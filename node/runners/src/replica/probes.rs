@@ -152,7 +152,8 @@ impl Outcomes {
         (offset, interval): (Duration, Duration),
         run: impl Fn() -> F,
     ) {
-        let (mut failures, mut after_success) = (Failures::default(), offset);
+        let mut failures = Failures::default();
+        let mut after_success = offset;
         loop {
             let result = run().await;
             let is_confirmed = failures.confirm(matches!(result, Err(Some(_))), Duration::ZERO);
@@ -194,7 +195,8 @@ impl Outcomes {
             });
             for (member, (peer, offset)) in wanted {
                 tests.entry(member).or_insert_with(|| {
-                    let (connect, host) = (connect.clone(), peer.1.clone());
+                    let connect = connect.clone();
+                    let host = peer.1.clone();
                     let run = move || connect(host.clone());
                     let test =
                         self.clone().repeat(Test::Connection(member), (offset, CONNECTION_INTERVAL), run);

@@ -89,7 +89,8 @@ impl Output {
 /// # Errors
 /// [`Error::Failed`] if it cannot be executed or exceeds the limit.
 pub async fn run(command: &mut Command, limit: Duration) -> Result<Output, Error> {
-    let (process, name) = (spawn(command)?, name_of(command));
+    let process = spawn(command)?;
+    let name = name_of(command);
     let keep = Keep::Last(MAX_OUTPUT_BYTES);
     let ended = process.finish(&[], keep, Leftovers::Await, task_clock::sleep(limit)).await;
     let ended = ended.map_err(|error| Error::Failed(format!("cannot wait for {name}: {error}")))?;

@@ -20,7 +20,8 @@ pub(super) fn children(parent: Pid) -> Vec<Pid> {
 
 /// All descendants of the runner.
 pub(super) fn descendants() -> Vec<Pid> {
-    let (mut pending, mut found) = (children(getpid()), Vec::new());
+    let mut pending = children(getpid());
+    let mut found = Vec::new();
     while let Some(pid) = pending.pop() {
         pending.extend(children(pid));
         found.push(pid);
@@ -66,7 +67,8 @@ pub(super) fn kill_descendants(spared: Option<Pid>) {
 
 /// The same for the descendants of any process.
 pub(super) fn kill_below(parent: Pid, spared: Option<Pid>) {
-    let (mut pending, mut stopped) = (children(parent), Vec::new());
+    let mut pending = children(parent);
+    let mut stopped = Vec::new();
     while let Some(pid) = pending.pop() {
         // A stopped process starts no further child, and its children are not given to another parent.
         if Some(pid) != spared && kill(pid, Signal::SIGSTOP).is_ok() {

@@ -175,8 +175,8 @@ impl RoleCommands {
 
     /// Records a fault of the standby, and returns whether it has lasted long enough to be a problem.
     fn note_fault(&mut self, directive: &Directive) -> bool {
-        let (now, known) =
-            (task_clock::now(), self.fault.filter(|(timeline, _)| *timeline == directive.timeline));
+        let now = task_clock::now();
+        let known = self.fault.filter(|(timeline, _)| *timeline == directive.timeline);
         let (_, since) = *self.fault.insert(known.unwrap_or((directive.timeline, now)));
         now >= since + FAULT_GRACE
     }
@@ -267,7 +267,8 @@ impl Backend for RoleCommands {
 
     async fn copy(&mut self, directive: &Directive, target: &Path, _: &Progress) -> Result<(), Error> {
         Self::write_anchor(directive, target)?;
-        (self.is_unfilled, self.copy_request) = (true, None);
+        self.is_unfilled = true;
+        self.copy_request = None;
         Ok(())
     }
 
@@ -292,7 +293,8 @@ impl Backend for RoleCommands {
         let is_empty = entries.into_iter().all(|entry| entry.is_ok_and(|e| e.file_name() == Self::ANCHOR));
         // A copy whose installation failed has left the previous data in place.
         self.is_unfilled &= is_empty;
-        (self.applied, self.highest) = (None, None);
+        self.applied = None;
+        self.highest = None;
         self.inspected = None;
         let mut command = self.commands.command(&self.server_command, directive, is_empty)?;
         self.server.spawn(&mut command).map(drop)

@@ -77,9 +77,11 @@ pub(super) async fn run<B: Backend>(mut backend: B, config: &Config, keep: Optio
     let hangup = signal(SignalKind::hangup()).map_err(fatal)?;
     let listener = UnixListener::bind(format!("\0{}", config.socket)).map_err(fatal)?;
     let reports = watch::Sender::new(Report { run: data_dir::random()?, ..Report::default() });
-    let (progress, exiting, out_of_time) =
-        (Progress::new(None), CancellationToken::new(), CancellationToken::new());
-    let ((sender, directives), (condition, mut disk)) = (watch::channel(None), watch::channel(Disk::Working));
+    let progress = Progress::new(None);
+    let exiting = CancellationToken::new();
+    let out_of_time = CancellationToken::new();
+    let (sender, directives) = watch::channel(None);
+    let (condition, mut disk) = watch::channel(Disk::Working);
     let outcomes = Outcomes::default();
     backend.start_probes(&directives, &outcomes);
     let (size_sender, data_bytes) = watch::channel(None);
@@ -108,7 +110,8 @@ pub(super) async fn run<B: Backend>(mut backend: B, config: &Config, keep: Optio
     };
     tokio::spawn(endpoint.serve());
     let monitor = tokio::spawn(monitor.run());
-    let (on_signal, before_kill) = (exiting.clone(), out_of_time.clone());
+    let on_signal = exiting.clone();
+    let before_kill = out_of_time.clone();
     let stop_time = config.stop_timeout.saturating_sub(REPORT_TIME);
     tokio::spawn(async move {
         terminate.recv().await;
@@ -205,7 +208,8 @@ impl<B: Backend> Supervisor<B> {
         reports: watch::Sender<Report>,
         progress: Progress,
     ) -> Self {
-        let ((copy, data), run) = (dir.state(), reports.borrow().run);
+        let (copy, data) = dir.state();
+        let run = reports.borrow().run;
         let mut this = Self {
             backend,
             old_directories: dir.old_directories().len(),
@@ -270,10 +274,13 @@ impl<B: Backend> Supervisor<B> {
         }
         let Some(directive) = directives.borrow_and_update().clone() else { return };
         if is_new_role(self.instance.directive(), &directive) {
-            (self.retry, self.instance.report.problem, self.instance.report.message) = (None, None, None);
+            self.retry = None;
+            self.instance.report.problem = None;
+            self.instance.report.message = None;
             self.failed_resync = None;
         } else if self.instance.directive().settings != directive.settings {
-            (self.retry, self.failed_resync) = (None, None);
+            self.retry = None;
+            self.failed_resync = None;
         }
         // A database with writes gets a new mark every few seconds.
         let Directive { revision, disk_mark, .. } = *self.instance.directive();
@@ -314,17 +321,20 @@ impl<B: Backend> Supervisor<B> {
 
     /// Copies the record of the data directory into the instance's report.
     fn take_record(&mut self) {
-        let ((copy, data), notes) = (self.dir.state(), self.dir.notes());
+        let (copy, data) = self.dir.state();
+        let notes = self.dir.notes();
         self.instance.set_data(copy, data);
         self.instance.report.disk_mark = Some(self.disk_mark());
         let report = &mut self.instance.report;
-        (report.is_unverified, report.next_member) = (notes.doubt.is_some(), notes.next_member);
+        report.is_unverified = notes.doubt.is_some();
+        report.next_member = notes.next_member;
         report.delayed_since = notes.delay.map(|(_, since)| since);
     }
 
     /// Records a new delay before the server uses it. A copy or a rewind clears the note, so the delay then begins again.
     fn note_delay(&mut self, delay: Option<Duration>) -> Result<(), Error> {
-        let (old, now) = (self.dir.notes().delay, clock::wall_now());
+        let old = self.dir.notes().delay;
+        let now = clock::wall_now();
         if old.map(|(old, _)| old) == delay {
             return Ok(());
         }
@@ -434,33 +444,39 @@ impl<B: Backend> Supervisor<B> {
             let is_replaying = matches!(result, Err(Error::Pending(_)));
             self.instance.note_log_bound(&directive, self.backend.log_bound().filter(|_| is_replaying));
         }
-        let (now, before) = (task_clock::now(), self.retry_of(step));
+        let now = task_clock::now();
+        let before = self.retry_of(step);
         self.urgent_until = now + URGENT_TIME;
         let is_alive = matches!(result, Err(Error::Pending(_) | Error::Full(_)));
         let is_resync = matches!(step, Step::Copy | Step::Rewind);
         let report = &mut self.instance.report;
         match result {
             Ok(position) => {
-                (report.message, report.problem, self.retry, self.unresponsive_since) =
-                    (None, None, None, None);
+                report.message = None;
+                report.problem = None;
+                self.retry = None;
+                self.unresponsive_since = None;
                 self.failed_resync.take_if(|_| is_resync || step == Step::Follow);
                 self.instance.finish(step, &directive, position);
                 self.publish();
                 return Ok(());
             }
             Err(Error::Pending(message)) => {
-                (report.message, report.problem) = (Some(message), None);
+                report.message = Some(message);
+                report.problem = None;
                 self.retry = Some(Retry { step, at: now + URGENT_INTERVAL, pause: Duration::ZERO });
             }
             Err(Error::Full(problem)) => {
-                (report.message, report.problem) = (None, Some(problem));
+                report.message = None;
+                report.problem = Some(problem);
                 self.retry = Some(Retry { step, at: now + IDLE_INTERVAL, pause: Duration::ZERO });
             }
             Err(Error::Failed(problem)) if step != Step::Promote => {
                 if report.problem.as_ref() != Some(&problem) {
                     log_line(&problem);
                 }
-                (report.message, report.problem) = (None, Some(problem.clone()));
+                report.message = None;
+                report.problem = Some(problem.clone());
                 // Clients may be waiting for these steps.
                 let longest = if matches!(step, Step::Detach | Step::Adopt) {
                     IDLE_INTERVAL
@@ -495,7 +511,8 @@ impl<B: Backend> Supervisor<B> {
     /// Checks the copy's history, and stores the facts that must survive a crash in the next step.
     fn prepare(&mut self, step: Step, directive: &Directive) -> Result<(), Error> {
         self.note_delay(directive.delay())?;
-        let (data, has_left_recovery) = (self.dir.state().1, self.backend.has_left_recovery());
+        let data = self.dir.state().1;
+        let has_left_recovery = self.backend.has_left_recovery();
         match self.note(|notes| notes.begin(step, directive, data, has_left_recovery))? {
             Verdict::Proceed => Ok(()),
             Verdict::ChooseAgain => Err(Error::Pending("the data must be copied again".to_owned())),
@@ -618,8 +635,8 @@ impl<B: Backend> Supervisor<B> {
         }
         self.unresponsive_since = None;
         self.instance.observe(observation.sample);
-        (self.instance.report.message, self.instance.report.problem) =
-            (observation.message, observation.problem);
+        self.instance.report.message = observation.message;
+        self.instance.report.problem = observation.problem;
         Ok(())
     }
 }

@@ -65,7 +65,8 @@ impl Groups {
         if !name.starts_with('@') {
             return number(name).map(|call| [call].into());
         }
-        let (mut seen, mut pending) = (BTreeSet::new(), Vec::from_iter(self.0.get(name)?));
+        let mut seen = BTreeSet::new();
+        let mut pending = Vec::from_iter(self.0.get(name)?);
         while let Some(member) = pending.pop() {
             if seen.insert(member) {
                 pending.extend(self.0.get(member).into_iter().flatten());

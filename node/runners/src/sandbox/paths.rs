@@ -97,7 +97,8 @@ fn resolved(path: &Path) -> PathBuf {
 pub(super) fn rules(sandbox: &SandboxSpec, writable: &[String]) -> Vec<Rule> {
     use Effect::{Empty, Exec, Inaccessible, NoExec, ReadOnly, Writable};
     let mut rules = Rules::default();
-    let (system, home) = (sandbox.protect_system.as_deref(), sandbox.protect_home.as_deref());
+    let system = sandbox.protect_system.as_deref();
+    let home = sandbox.protect_home.as_deref();
     rules.implied(matches!(system, Some("yes" | "full")), &["/usr", "/boot", "/efi"], &ReadOnly);
     rules.implied(system == Some("full"), &["/etc"], &ReadOnly);
     rules.implied(system == Some("strict"), &["/"], &ReadOnly);

@@ -67,7 +67,8 @@ fn connection_of(family: u8, id: &SocketId) -> Option<Connection> {
 
 /// Resets the connections, and then those that were established meanwhile. It needs `CONFIG_INET_DIAG_DESTROY`.
 fn reset(address: IpAddr) -> io::Result<()> {
-    let (kernel, begin) = (Kernel::with(SockProtocol::NetlinkSockDiag)?, task_clock::now());
+    let kernel = Kernel::with(SockProtocol::NetlinkSockDiag)?;
+    let begin = task_clock::now();
     loop {
         // A dual-stack socket with an IPv4 connection is listed under IPv6.
         let found = [list(IPV4, address)?, list(IPV6, address)?].concat();
@@ -102,7 +103,8 @@ fn list(family: u8, address: IpAddr) -> io::Result<Vec<(u8, SocketId)>> {
     };
     let kernel = Kernel::with(SockProtocol::NetlinkSockDiag)?;
     kernel.send(LIST, DUMP, &request(family, &[0; 48]))?;
-    let (mut found, mut buffer) = (Vec::new(), vec![0; REPLY_BYTES]);
+    let mut found = Vec::new();
+    let mut buffer = vec![0; REPLY_BYTES];
     loop {
         let mut rest = kernel.receive(&mut buffer)?;
         while !rest.is_empty() {

@@ -172,7 +172,9 @@ impl<'a> Holder<'a> {
         self.device.restore();
         let now = clock::monotonic();
         self.announcements = Announcements::starting(now);
-        (self.resumed, self.faulty_since, self.probes_lost) = (Some(now), None, 0);
+        self.resumed = Some(now);
+        self.faulty_since = None;
+        self.probes_lost = 0;
         (self.log)(&format!("{} is held again after a suspension", self.vip.address));
         // The route to the subnet was removed with the address, or has expired.
         self.verify(now)
@@ -208,7 +210,8 @@ impl<'a> Holder<'a> {
                 (self.log)(&format!("{} is usable again", self.link.interface.name));
                 // A switch forgets the addresses of a port that went down.
                 self.announcements = Announcements::starting(now);
-                (self.faulty_since, self.probes_lost) = (None, 0);
+                self.faulty_since = None;
+                self.probes_lost = 0;
                 Ok(())
             }
             (Err(fault), None) => {
@@ -224,11 +227,13 @@ impl<'a> Holder<'a> {
 
     /// Follows changes of the interface, and restores the address and its route. Fails if the interface is not usable.
     fn repair(&mut self, now: Instant) -> Result<(), HoldError> {
-        let (interfaces, address) = (Interfaces::read()?, self.vip.address);
+        let interfaces = Interfaces::read()?;
+        let address = self.vip.address;
         let interface = interfaces.locate(self.vip)?;
         self.link.own = interfaces.macs();
         if interface != self.link.interface {
-            let (name, mac) = (&interface.name, frame::text(interface.mac));
+            let name = &interface.name;
+            let mac = frame::text(interface.mac);
             let message = format!("the interface changed: announcing {address} on {name} with {mac}");
             self.link = Link::open(self.vip, interface, interfaces.macs())?;
             self.announcements = Announcements::starting(now);
@@ -245,7 +250,8 @@ impl<'a> Holder<'a> {
         let Some(gateway) = self.vip.gateway else { return Ok(()) };
         if self.probes_lost >= PROBES_LOST_MAX && is_paused() {
             // The switch may have forgotten the address meanwhile.
-            (self.probes_lost, self.announcements) = (0, Announcements::starting(now));
+            self.probes_lost = 0;
+            self.announcements = Announcements::starting(now);
         }
         if self.probes_lost >= PROBES_LOST_MAX && !self.may_be_blackout(self.silent_since, now) {
             return Err(HoldError::NoGateway { gateway, interface: self.link.interface.name.clone() });

@@ -55,13 +55,15 @@ impl Interfaces {
         let all: Vec<_> = getifaddrs().map_err(failed("list the host's interfaces"))?.collect();
         let link = |entry: &InterfaceAddress| {
             let link = entry.address.as_ref()?.as_link_addr()?;
-            let (index, mac) = (u32::try_from(link.ifindex()).ok()?, mac_of(link)?);
+            let index = u32::try_from(link.ifindex()).ok()?;
+            let mac = mac_of(link)?;
             Some((Interface { name: entry.interface_name.clone(), index, mac }, entry.flags))
         };
         let subnet = |entry: &InterfaceAddress| {
             // An IPv4 address can have a label such as eth0:1.
             let interface = entry.interface_name.split(':').next()?.to_owned();
-            let (address, mask) = (ip(entry.address.as_ref()?)?, ip(entry.netmask.as_ref()?)?);
+            let address = ip(entry.address.as_ref()?)?;
+            let mask = ip(entry.netmask.as_ref()?)?;
             Some(Subnet { interface, flags: entry.flags, address, mask })
         };
         Ok(Self {

@@ -43,7 +43,8 @@ pub(super) enum Received {
 
 impl Link {
     pub fn open(vip: &VipSpec, interface: Interface, own: Vec<Mac>) -> Result<Self, HoldError> {
-        let (address, gateway) = (vip.address, vip.gateway);
+        let address = vip.address;
+        let gateway = vip.gateway;
         let member = match address {
             IpAddr::V4(_) => None,
             IpAddr::V6(v6) => Some(join(v6, interface.index)?),

@@ -31,7 +31,8 @@ fn exchange(record: &Record, question: &Question, is_needed: impl Fn() -> bool) 
     agent.shutdown(Shutdown::Write)?;
     agent.set_nonblocking(false)?;
     agent.set_read_timeout(Some(CHECK_INTERVAL))?;
-    let (begin, mut answer) = (clock::monotonic(), Vec::new());
+    let begin = clock::monotonic();
+    let mut answer = Vec::new();
     while let Err(error) = agent.read_to_end(&mut answer) {
         if error.kind() != io::ErrorKind::WouldBlock {
             return Err(error);

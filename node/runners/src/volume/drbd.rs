@@ -94,7 +94,8 @@ pub(super) fn attach(resource: &Resource, agent: &Path) -> Result<(), VolumeErro
     for (volume, disks) in resource.volumes.iter().zip(&disks) {
         let size = size_option(disks.attach_size(volume.agreed_bytes)?);
         let minor = volume.minor.to_string();
-        let (data, meta) = (disks.data.display().to_string(), disks.meta.display().to_string());
+        let data = disks.data.display().to_string();
+        let meta = disks.meta.display().to_string();
         tool::run("drbdmeta", [minor.as_str(), "v08", &meta, "flex-external", "apply-al"])?;
         setup_to_end(&[&["attach", &minor, &data, &meta, "flexible", &size][..], &DISK_OPTIONS].concat())?;
     }
@@ -118,7 +119,8 @@ pub(super) fn connect(
     discard: bool,
 ) -> Result<(), VolumeError> {
     Record { connection: Some(connection), ..record.clone() }.write()?;
-    let (name, [local, remote]) = (resource_name(&record.name.service), connection.addresses());
+    let name = resource_name(&record.name.service);
+    let [local, remote] = connection.addresses();
     let secret = format!("--shared-secret={secret}");
     let discard: &[&str] = if discard { &["--discard-my-data"] } else { &[] };
     setup(&[&["connect", &name, &local, &remote, &secret][..], &NET_OPTIONS, discard].concat())

@@ -244,7 +244,8 @@ impl Superblock {
             FileSystem::Ext4 => {
                 // The offsets are those of struct ext4_super_block, which starts at 1 KiB.
                 let field = |offset: usize| u32::from_le_bytes(word(1024 + offset));
-                let (magic, state) = (field(0x38) & 0xffff, field(0x38) >> 16);
+                let magic = field(0x38) & 0xffff;
+                let state = field(0x38) >> 16;
                 (magic == 0xef53).then_some(Self {
                     block_bytes: 1024_u64.checked_shl(field(0x18))?,
                     blocks: u64::from(field(0x04)) | (u64::from(field(0x150)) << 32),

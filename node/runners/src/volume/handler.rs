@@ -203,7 +203,9 @@ fn configuration(resource: &Resource, disks: &[pool::Disks], program: &Path) -> 
     let service = &resource.name.service;
     let mut volumes = String::new();
     for (index, (volume, disks)) in resource.volumes.iter().zip(disks).enumerate() {
-        let (minor, data, meta) = (volume.minor, disks.data.display(), disks.meta.display());
+        let minor = volume.minor;
+        let data = disks.data.display();
+        let meta = disks.meta.display();
         let _infallible = writeln!(
             volumes,
             "    volume {index} {{ device minor {minor}; disk \"{data}\"; meta-disk \"{meta}\"; }}"

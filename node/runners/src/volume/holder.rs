@@ -57,7 +57,9 @@ pub struct Order {
 type Attempt<T> = Result<Result<T, String>, VolumeError>;
 
 fn repeat<T>(log: fn(&str), mut attempt: impl FnMut() -> Attempt<T>) -> Result<T, VolumeError> {
-    let (begin, mut pause, mut last) = (clock::monotonic(), FIRST_PAUSE, String::new());
+    let begin = clock::monotonic();
+    let mut pause = FIRST_PAUSE;
+    let mut last = String::new();
     loop {
         match attempt()? {
             Ok(value) => return Ok(value),
@@ -248,8 +250,8 @@ impl Monitor {
     /// here. Meanwhile, DRBD uses the peer's disk.
     fn await_report(&self) {
         let begin = clock::monotonic();
-        let (question, may_wait) =
-            (Question::Resource(self.record.name.service.clone()), || begin.elapsed() < REPORT_TIME);
+        let question = Question::Resource(self.record.name.service.clone());
+        let may_wait = || begin.elapsed() < REPORT_TIME;
         let is_stale =
             |answer| matches!(answer, Answer::Resource(resource) if !resource.directive.is_current);
         while may_wait() && !is_stale(agent::ask(&self.record, &question, may_wait)) {
@@ -260,8 +262,10 @@ impl Monitor {
     fn run(self) {
         // The holder's other threads wait for the signals.
         let _inherited = SigSet::all().thread_block();
-        let (device, kind) = (drbd::device(self.volume.minor), self.volume.file_system);
-        let (mut reported, mut rounds_to_growth) = (None, 0_u32);
+        let device = drbd::device(self.volume.minor);
+        let kind = self.volume.file_system;
+        let mut reported = None;
+        let mut rounds_to_growth = 0_u32;
         loop {
             if self.record.observe_now().is_ok_and(|seen| seen.disk == Disk::Diskless) {
                 self.await_report();

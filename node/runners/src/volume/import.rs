@@ -161,7 +161,8 @@ pub(super) fn copy(source: &Path, root: &Path, log: &dyn Fn(&str)) -> Result<(),
 /// Reads the error output of a program until it exits or has written too much, and calls `progress` meanwhile.
 fn error_output(child: &mut Child, progress: &dyn Fn()) -> io::Result<String> {
     let Some(mut pipe) = child.stderr.take() else { return Ok(String::new()) };
-    let (mut text, mut length) = ([0; ERROR_BYTES_MAX], 0);
+    let mut text = [0; ERROR_BYTES_MAX];
+    let mut length = 0;
     while length < text.len() {
         match poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)], PROGRESS_MS) {
             Ok(0) => progress(),

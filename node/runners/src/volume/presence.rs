@@ -35,7 +35,8 @@ fn announce_in(
     let lock = move || {
         SigSet::all().thread_block()?;
         muster_guard::use_empty_file_table()?;
-        let (file, offset) = (open()?, libc::off_t::try_from(generation.0).map_err(io::Error::other)?);
+        let file = open()?;
+        let offset = libc::off_t::try_from(generation.0).map_err(io::Error::other)?;
         fcntl(&file, FcntlArg::F_SETLK(&range(libc::F_RDLCK, offset, 1)?))?;
         Ok(file)
     };

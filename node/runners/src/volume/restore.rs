@@ -35,8 +35,10 @@ impl Devices {
     pub(super) fn copy(&self, log: &dyn Fn(&str)) -> io::Result<u64> {
         let size = |mut file: &File| file.seek(SeekFrom::End(0));
         let total = size(&self.snapshot)?.min(size(&self.volume)?);
-        let (mut wanted, mut present) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
-        let (mut written, mut logged_at) = (0, clock::monotonic());
+        let mut wanted = vec![0; CHUNK_BYTES];
+        let mut present = vec![0; CHUNK_BYTES];
+        let mut written = 0;
+        let mut logged_at = clock::monotonic();
         for start in (0..total).step_by(CHUNK_BYTES) {
             let length = usize::try_from(total - start).unwrap_or(usize::MAX).min(CHUNK_BYTES);
             self.snapshot.read_exact_at(&mut wanted[..length], start)?;

@@ -60,7 +60,8 @@ impl Staging {
         if needed <= free {
             return Ok(());
         }
-        let (needed, free) = (needed.div_ceil(MIB), free / MIB);
+        let needed = needed.div_ceil(MIB);
+        let free = free / MIB;
         Err(VolumeError(format!(
             "too little space in the pool {pool}: the restore needs {needed} MiB, and {free} MiB are free; enlarge the pool"
         )))
@@ -82,7 +83,8 @@ impl Staging {
                 bytes = import::disk_usage(&path)?;
             }
             if bytes > *size {
-                let (needed, size) = (bytes.div_ceil(MIB), size / MIB);
+                let needed = bytes.div_ceil(MIB);
+                let size = size / MIB;
                 return Err(VolumeError(format!(
                     "the backup of volume {name} has {needed} MiB, but the volume has {size} MiB; apply a larger size"
                 )));
@@ -108,8 +110,9 @@ impl Staging {
 
 /// Turns the zeros in the files below a directory into holes. It skips programs, which would lose their capabilities.
 fn make_sparse(directory: &Path) -> io::Result<()> {
-    let (mut pending, mut block, zeros) =
-        (vec![directory.to_owned()], vec![0; HOLE_BYTES], vec![0; HOLE_BYTES]);
+    let mut pending = vec![directory.to_owned()];
+    let mut block = vec![0; HOLE_BYTES];
+    let zeros = vec![0; HOLE_BYTES];
     let unit = u64::try_from(HOLE_BYTES).unwrap_or(u64::MAX);
     while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(directory)? {
@@ -154,7 +157,8 @@ pub(super) fn list(pool: &str) -> Vec<String> {
 
 /// Deletes the listed directories that have these names. An unfinished deletion ends with this process.
 pub(super) fn discard(pool: &str, names: &[String]) -> Result<(), VolumeError> {
-    let (root, mut found) = (PathBuf::from(staging::root(pool)), list(pool));
+    let root = PathBuf::from(staging::root(pool));
+    let mut found = list(pool);
     found.retain(|name| names.contains(name));
     if found.is_empty() {
         return Ok(());

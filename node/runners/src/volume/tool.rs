@@ -51,7 +51,8 @@ fn run_within(
     let mut command = tokio::process::Command::from(command(program)?);
     command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
     let finish = async {
-        let (process, expiry) = (Process::spawn(&mut command)?, tokio::time::sleep(limit));
+        let process = Process::spawn(&mut command)?;
+        let expiry = tokio::time::sleep(limit);
         process.finish(&[], Keep::First(MAX_OUTPUT_BYTES), Leftovers::Await, expiry).await
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -74,7 +74,8 @@ impl Condition {
 
 /// Starts the probe of the volume that has just been mounted at `root`.
 pub(super) fn start(record: Record, minor: u32, root: &Path) -> io::Result<()> {
-    let (mounted, root) = (Condition::of(root)?, root.to_owned());
+    let mounted = Condition::of(root)?;
+    let root = root.to_owned();
     let probe = move || run(&record, minor, &root, mounted);
     std::thread::Builder::new().name("probe".to_owned()).spawn(probe).map(drop)
 }
@@ -85,8 +86,10 @@ fn run(record: &Record, minor: u32, root: &Path, mounted: Condition) {
     if mounted.is_read_only {
         return publish(WriteProbe { result: Some(Written::Done), ..WriteProbe::default() });
     }
-    let (mut probe, mut latest, mut tested, mut due) =
-        (WriteProbe::default(), None, None, clock::monotonic());
+    let mut probe = WriteProbe::default();
+    let mut latest = None;
+    let mut tested = None;
+    let mut due = clock::monotonic();
     for round in 0..u64::MAX {
         // XFS refuses even these queries after a shutdown.
         let condition = Condition::of(root).ok();
@@ -104,7 +107,9 @@ fn run(record: &Record, minor: u32, root: &Path, mounted: Condition) {
             probe.has_few_inodes = condition.is_some_and(|now| now.has_few_inodes);
             publish(probe);
             let pause = if result == Some(Written::Done) { probes::INTERVAL } else { RETRY_PAUSE };
-            (latest, tested, due) = (result, condition, clock::monotonic() + pause);
+            latest = result;
+            tested = condition;
+            due = clock::monotonic() + pause;
         }
         std::thread::sleep(TICK);
     }

@@ -64,13 +64,16 @@ pub async fn transfer(mut command: Command, meter: Meter<'_>) -> Result<String, 
 pub async fn supervise(process: Process, meter: Meter<'_>) -> Result<String, Error> {
     let path = format!("/proc/{}/io", process.0.id().unwrap_or_default());
     let stall = async {
-        let (mut moved, mut since, mut limit) = (0, task_clock::now(), UNMETERED_TIME);
+        let mut moved = 0;
+        let mut since = task_clock::now();
+        let mut limit = UNMETERED_TIME;
         while since.elapsed() < limit {
             if let Some((read, written)) = counts(&path) {
                 limit = STALL_TIME;
                 meter.show(read, written);
                 if read + written >= moved + MIN_BYTES {
-                    (moved, since) = (read + written, task_clock::now());
+                    moved = read + written;
+                    since = task_clock::now();
                 }
             }
             task_clock::sleep(SAMPLE_INTERVAL).await;

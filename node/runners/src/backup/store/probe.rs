@@ -94,7 +94,8 @@ async fn check_databases(postgres: &[PostgresSpec]) -> Result<Vec<User>, Error> 
 async fn use_objects(access: &Access) -> Result<(), Error> {
     let failed = |action| move |error| Error::Failed(format!("cannot {action}: {error}"));
     let random = getrandom::u64().map_err(|error| Error::Failed(format!("cannot draw a name: {error}")))?;
-    let (cluster, name) = (cluster_of(access), format!("_probe-{random:016x}"));
+    let cluster = cluster_of(access);
+    let name = format!("_probe-{random:016x}");
     let files = PgBackRest::new(&Access { path: cluster.to_owned(), ..access.clone() })?;
     let restic = Restic::new(&Access { path: format!("{cluster}/{name}"), ..access.clone() })?;
     // The list comes first, because restic creates a missing bucket.

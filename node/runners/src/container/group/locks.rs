@@ -73,7 +73,8 @@ pub(super) fn announce_removal() -> Option<Flock<File>> {
 
 /// Waits, for a limited time, until the agent is removing no networks.
 pub(super) async fn wait_for_removals() {
-    let (path, begin) = (Path::new(RUN_DIRECTORY).join(REMOVAL_FILE), task_clock::now());
+    let path = Path::new(RUN_DIRECTORY).join(REMOVAL_FILE);
+    let begin = task_clock::now();
     while matches!(try_lock(&path, FlockArg::LockExclusiveNonblock), Ok(None))
         && begin.elapsed() < REMOVAL_WAIT_TIME
     {

@@ -60,7 +60,9 @@ pub(super) async fn provide(
 }
 
 fn describe(networks: &[(&Network, Vec<Option<Ipv4Addr>>)], container: &mut Value) -> Vec<Endpoint> {
-    let (mut endpoints, mut hosts, mut listed) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut endpoints = Vec::new();
+    let mut hosts = Vec::new();
+    let mut listed = BTreeSet::new();
     for (network, addresses) in networks {
         let members = || network.members.iter().zip(addresses);
         let Some((own, address)) = members().find(|(member, _)| member.is_own) else { continue };
@@ -131,7 +133,8 @@ async fn create(engine: &Engine, instance: &str, network: &Network) -> Result<St
         return inspect(engine, &network.name).await;
     }
     // Docker allows fixed addresses only in a subnet that was requested, so a temporary network finds a free one.
-    let (probe, mut attempts) = (format!("{}.probe", network.name), 1..SUBNET_ATTEMPTS);
+    let probe = format!("{}.probe", network.name);
+    let mut attempts = 1..SUBNET_ATTEMPTS;
     remove(engine, &probe).await?;
     loop {
         create(&probe, None).await?;

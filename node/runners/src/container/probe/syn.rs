@@ -48,7 +48,8 @@ pub(super) async fn unanswered(
     let IpAddr::V4(own) = socket.local_addr()?.ip() else { return Err(io::ErrorKind::Unsupported.into()) };
     let [high, low, ..] =
         getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?.to_be_bytes();
-    let (own_port, begin) = (u16::from_be_bytes([high, low]) | DYNAMIC_PORTS, task_clock::now());
+    let own_port = u16::from_be_bytes([high, low]) | DYNAMIC_PORTS;
+    let begin = task_clock::now();
     while !ports.is_empty() && begin.elapsed() < limit {
         for port in &ports {
             // A firewall's rejection of one segment is the error of the next call, which then sends nothing.

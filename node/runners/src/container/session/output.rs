@@ -116,7 +116,8 @@ impl Output {
 
     /// Copies all output to this process's stdout and stderr.
     pub async fn relay(&mut self) -> io::Result<()> {
-        let (mut stdout, mut stderr) = (standard_stream(io::stdout())?, standard_stream(io::stderr())?);
+        let mut stdout = standard_stream(io::stdout())?;
+        let mut stderr = standard_stream(io::stderr())?;
         loop {
             while let Some(piece) = self.held.pop_front() {
                 let target = if piece.is_stderr { &mut stderr } else { &mut stdout };

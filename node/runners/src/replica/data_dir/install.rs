@@ -156,7 +156,8 @@ impl DataDir {
 
     /// Empties the data directory for another set. Its contents are never deleted.
     pub async fn set_aside_as_foreign(&mut self) -> Result<(), Error> {
-        (self.data, self.is_disposable) = (Data::Foreign, false);
+        self.data = Data::Foreign;
+        self.is_disposable = false;
         self.vacate().await
     }
 
@@ -173,18 +174,21 @@ impl DataDir {
             let discarded = state_dir(&self.path).join("discarded");
             remove(&discarded).await?;
             rename_durably(&self.path, &discarded).map_err(Error::io("remove", &self.path))?;
-            (self.data, self.is_disposable) = (Data::Empty, false);
+            self.data = Data::Empty;
+            self.is_disposable = false;
         } else if !is_empty(&self.path).map_err(Error::io("read", &self.path))? {
             // Files that have appeared since the directory was found empty are not this service's.
             let is_own = matches!(self.data, Data::Present | Data::Partial) && is_known;
             let old = self.old_name(if is_own { "old" } else { "foreign" })?;
             self.write_journal(&Journal::SettingAside(old.clone()))?;
             rename_durably(&self.path, &old).map_err(Error::io("rename", &self.path))?;
-            (self.data, self.is_disposable) = (Data::Empty, false);
+            self.data = Data::Empty;
+            self.is_disposable = false;
             log_line(format_args!("the previous data is kept in {}", old.display()));
             self.recover().await?;
         }
-        (self.data, self.is_disposable) = (Data::Empty, false);
+        self.data = Data::Empty;
+        self.is_disposable = false;
         remove(&state_dir(&self.path).join("discarded")).await
     }
 

@@ -77,7 +77,8 @@ impl External {
     ) -> Result<Vec<Link>, Error> {
         let Some(version) = major_version(data) else { return Ok(Vec::new()) };
         let mut found = Vec::new();
-        let (path, name) = (data.join("pg_wal"), wal_entry(version));
+        let path = data.join("pg_wal");
+        let name = wal_entry(version);
         if let Some(directory) = &self.wal
             && fs::read_link(&path).is_ok_and(|target| target == place(directory).join(&name))
         {

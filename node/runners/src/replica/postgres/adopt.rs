@@ -178,7 +178,8 @@ fn find_debian_cluster(root: &Path, version: u32, data: &Path) -> Option<PathBuf
 /// The remedy, if the system would start a Debian cluster at boot.
 fn autostart(cluster: &Path, version: u32, units: &Path) -> Option<String> {
     let name = cluster.file_name()?.to_string_lossy();
-    let (unit, start) = (format!("postgresql@{version}-{name}.service"), cluster.join("start.conf"));
+    let unit = format!("postgresql@{version}-{name}.service");
+    let start = cluster.join("start.conf");
     let text = fs::read_to_string(&start).unwrap_or_default();
     let mode = text.lines().map(config::parameter_name).find(|word| !word.is_empty());
     let is_enabled = enabled_units(units).any(|enabled| enabled == unit);

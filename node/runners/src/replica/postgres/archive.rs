@@ -54,7 +54,8 @@ pub(super) fn mark_inherited(wal: &Path, end: Position, segment_bytes: u64) -> R
 /// standby that is two timelines behind needs the file under its own name. The copy is marked as archived, because it is incomplete.
 async fn keep_partial_segment(wal: PathBuf, name: String) -> Result<(), Error> {
     // The WAL can be on a file system of its own.
-    let (partial, copy) = (wal.join(format!("{name}.partial")), wal.join("MUSTER_SEGMENT_COPY"));
+    let partial = wal.join(format!("{name}.partial"));
+    let copy = wal.join("MUSTER_SEGMENT_COPY");
     if !partial.exists() {
         return Ok(());
     }

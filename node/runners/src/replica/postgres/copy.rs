@@ -33,7 +33,9 @@ impl Postgres {
         target: &Path,
         progress: &Progress,
     ) -> Result<(), Error> {
-        let (layout, host, mut note) = (&self.layout, upstream(directive)?, String::new());
+        let layout = &self.layout;
+        let host = upstream(directive)?;
+        let mut note = String::new();
         if let Some(repository) = &directive.settings.copy.pgbackrest {
             match pgbackrest::restore(layout, repository, directive, target, progress).await {
                 Err(Error::Failed(reason)) => note = format!("; pgBackRest was not used: {reason}"),
@@ -77,7 +79,8 @@ impl Postgres {
     }
 
     pub(super) async fn rewind_data(&mut self, directive: &Directive) -> Result<(), Error> {
-        let (layout, host) = (&self.layout, upstream(directive)?);
+        let layout = &self.layout;
+        let host = upstream(directive)?;
         check_rewindable(layout).await?;
         let hold = Hold::begin(layout, host, directive.member).await.map_err(log_line).ok();
         // pg_rewind deletes every file in a tablespace's directory that the primary lacks, so it is shown a private one.
@@ -211,7 +214,8 @@ async fn base_backup(
             external::incoming(directory).display()
         ));
     }
-    let (mut job, mut stderr) = (process::spawn(command.arg("--pgdata").arg(target))?, String::new());
+    let mut job = process::spawn(command.arg("--pgdata").arg(target))?;
+    let mut stderr = String::new();
     report("waiting for the primary's checkpoint");
     read_lines(job.0.stderr.take(), NAME, |line| {
         if let Some((amount, _)) = line.split_once("%), ") {

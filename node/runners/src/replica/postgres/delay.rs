@@ -89,7 +89,8 @@ fn cut(wal: &Path, end: Position, segment_bytes: u64) -> Result<(), Error> {
     let path = wal.join(last);
     let clear = || {
         // A segment of another size would be rejected, so its end is overwritten.
-        let (mut file, kept) = (fs::OpenOptions::new().write(true).open(&path)?, end.offset % segment_bytes);
+        let mut file = fs::OpenOptions::new().write(true).open(&path)?;
+        let kept = end.offset % segment_bytes;
         file.seek(io::SeekFrom::Start(kept))?;
         io::copy(&mut io::repeat(0).take(segment_bytes - kept), &mut file)?;
         file.sync_all()

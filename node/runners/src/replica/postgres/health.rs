@@ -118,7 +118,8 @@ impl Postgres {
 fn weak_override(data: &Path) -> Option<String> {
     let text = std::fs::read(data.join("postgresql.auto.conf")).ok()?;
     String::from_utf8_lossy(&text).lines().find_map(|line| {
-        let (name, value) = (super::config::parameter_name(line), super::adopt::value(line).to_ascii_lowercase());
+        let name = super::config::parameter_name(line);
+        let value = super::adopt::value(line).to_ascii_lowercase();
         let is_weak = ["synchronous_commit", "fsync", "full_page_writes"].contains(&name.as_str())
             && !["on", "true", "yes", "1", "remote_apply"].contains(&value.as_str());
         is_weak.then(|| {

@@ -61,7 +61,8 @@ pub(super) fn segment_range(
     segment_bytes: u64,
 ) -> Result<Option<[String; 2]>, Error> {
     let first = segment_name(start, segment_bytes);
-    let (path, mut magic) = (wal.join(&first), [0; 2]);
+    let path = wal.join(&first);
+    let mut magic = [0; 2];
     match fs::File::open(&path).and_then(|mut file| file.read_exact(&mut magic)) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
             return Ok(None);
@@ -71,7 +72,8 @@ pub(super) fn segment_range(
     if magic == [0; 2] {
         return Ok(None);
     }
-    let (prefix, mut last) = (format!("{:08X}", start.timeline), first.clone());
+    let prefix = format!("{:08X}", start.timeline);
+    let mut last = first.clone();
     for entry in fs::read_dir(wal).map_err(Error::io("read", wal))? {
         let name = entry.map_err(Error::io("read", wal))?.file_name().to_string_lossy().into_owned();
         let is_segment = name.len() == first.len() && name.bytes().all(|byte| byte.is_ascii_hexdigit());

@@ -36,7 +36,9 @@ impl Listing {
     /// `pgbackrest` has the verb `repo-ls`.
     pub async fn read(pgbackrest: &mut Command, segment_bytes: u64) -> Result<Self, Error> {
         let mut job = process::spawn(pgbackrest.args(["--recurse", &format!("archive/{STANZA}")]))?;
-        let (mut listing, mut count, mut errors) = (Self::new(segment_bytes), 0, String::new());
+        let mut listing = Self::new(segment_bytes);
+        let mut count = 0;
+        let mut errors = String::new();
         let mut is_object = false;
         let names = copy::read_lines(job.0.stdout.take(), NAME, |line| {
             count += 1;

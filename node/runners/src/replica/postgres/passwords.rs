@@ -59,8 +59,10 @@ pub(super) fn is_verifier_of(verifier: &str, password: &str) -> bool {
 
 /// A password in the server's environment would reach `archive_command`, `COPY PROGRAM` and foreign data wrappers.
 pub(super) fn write_file(layout: &Layout, password: &str) -> Result<(), Error> {
-    let (path, password) = (layout.password_file(), password.replace('\\', r"\\").replace(':', r"\:"));
-    let (temporary, line) = (path.with_extension("new"), format!("*:*:*:*:{password}\n"));
+    let path = layout.password_file();
+    let password = password.replace('\\', r"\\").replace(':', r"\:");
+    let temporary = path.with_extension("new");
+    let line = format!("*:*:*:*:{password}\n");
     atomic_file::replace(&path, &temporary, line.as_bytes(), Readers::Owner, Durability::None)
         .map_err(|error| Error::io("write", &path)(error.source))
 }

@@ -92,7 +92,8 @@ pub(super) async fn restore(
     log_line(format_args!("restoring the pgBackRest backup {label}"));
     this.restore_files(&choice.backup, |share| report(format!("restoring backup {label}: {share}"))).await?;
     this.compare_history(&choice, &primary).await?;
-    let (wal, bytes) = (target.join("pg_wal"), primary.segment_bytes);
+    let wal = target.join("pg_wal");
+    let bytes = primary.segment_bytes;
     let count = (choice.end.offset - choice.start.offset) / bytes;
     for index in 0..count {
         report(format!("restoring backup {label}: WAL segment {} of {count}", index + 1));
@@ -145,12 +146,15 @@ fn command(repository: &PgBackRest, verb: &str, console: &str) -> Command {
 /// Runs a command with the verb `info`.
 async fn info(mut command: Command, options: &[String], limit: Duration) -> Result<String, Error> {
     let mut job = process::spawn(command.arg("--output=json").args(options))?;
-    let (stdout, stderr) = (job.0.stdout.take(), job.0.stderr.take());
+    let stdout = job.0.stdout.take();
+    let stderr = job.0.stderr.take();
     let read = async {
         use tokio::io::AsyncReadExt;
-        let (mut json, mut errors) = (String::new(), String::new());
+        let mut json = String::new();
+        let mut errors = String::new();
         let (stdout, stderr) = stdout.zip(stderr).ok_or(std::io::ErrorKind::BrokenPipe)?;
-        let (mut stdout, mut stderr) = (stdout.take(MAX_CATALOG_BYTES), stderr.take(MAX_CATALOG_BYTES));
+        let mut stdout = stdout.take(MAX_CATALOG_BYTES);
+        let mut stderr = stderr.take(MAX_CATALOG_BYTES);
         tokio::try_join!(stdout.read_to_string(&mut json), stderr.read_to_string(&mut errors))?;
         std::io::Result::Ok((json, errors))
     };
@@ -175,8 +179,8 @@ impl Restore<'_> {
         const QUERY: &str = "SELECT system_identifier, pg_size_bytes(current_setting('wal_segment_size')), \
             pg_current_wal_lsn() FROM pg_control_system()";
         let name = history::file_name(timeline);
-        let (path, text) =
-            (self.scratch.join(&name), self.read_from_primary(&format!("pg_wal/{name}")).await?);
+        let path = self.scratch.join(&name);
+        let text = self.read_from_primary(&format!("pg_wal/{name}")).await?;
         fs::write(&path, text).map_err(Error::io("write", &path))?;
         let mut ends = history::ancestors(&self.scratch, timeline)?;
         remove_file(&path)?;
@@ -216,7 +220,8 @@ impl Restore<'_> {
             let place = external::incoming(&tablespace.destination);
             command.arg(format!("--tablespace-map={}={}", tablespace.oid, place.display()));
         }
-        let (mut job, mut errors) = (process::spawn(&mut command)?, String::new());
+        let mut job = process::spawn(&mut command)?;
+        let mut errors = String::new();
         report("0%");
         copy::read_lines(job.0.stdout.take(), NAME, |line| {
             if let Some(share) = share(line) {

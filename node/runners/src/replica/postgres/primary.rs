@@ -201,7 +201,8 @@ impl Postgres {
         let position = self.flushed(directive).await?;
         quorum?;
         if !matches!(directive.order, Order::Lead { is_switching: true, .. }) {
-            (self.primary.switchover_checkpoint, self.primary.is_flushed) = (None, false);
+            self.primary.switchover_checkpoint = None;
+            self.primary.is_flushed = false;
         } else if !self.primary.is_flushed {
             let session = self.layout.session();
             let checkpoint = &mut self.primary.switchover_checkpoint;

@@ -46,7 +46,8 @@ impl Postgres {
         if status.number("received_tli") == Some(directive.timeline) {
             self.replay.streamed = Some(directive.timeline);
         }
-        let (replayed, now) = (status.lsn("replayed").unwrap_or(0), task_clock::now());
+        let replayed = status.lsn("replayed").unwrap_or(0);
+        let now = task_clock::now();
         // An election ends a pause and conflicting queries, and does not wait for a delayed standby.
         let is_due = status.lsn("flushed_lsn") > Some(replayed)
             && !status.is_true("is_paused")
@@ -67,7 +68,8 @@ impl Postgres {
 
     /// Examines the status of a standby whose response is late. Its configuration has no upstream by now.
     pub(super) async fn examine_slow_replay(&mut self, status: &Row) -> Result<(), Error> {
-        let (received, replayed) = (status.lsn("received").unwrap_or(0), status.lsn("replayed").unwrap_or(0));
+        let received = status.lsn("received").unwrap_or(0);
+        let replayed = status.lsn("replayed").unwrap_or(0);
         if status.is_true("has_receiver") {
             self.session.rows(END_RECEIVER).await?;
         } else if replayed < received || !status.text("wait_event").is_empty() {
@@ -75,7 +77,8 @@ impl Postgres {
             self.replay.bound = bound(&self.layout.wal(), self.replay.streamed, received.max(replayed))?;
         }
         let Some(startup) = status.number("pid").map(Pid::from_raw) else { return Ok(()) };
-        let (activity, now) = (process_tree::activity_if_idle(startup), task_clock::now());
+        let activity = process_tree::activity_if_idle(startup);
+        let now = task_clock::now();
         let unchanged = self.replay.idle.filter(|(before, _)| Some(*before) == activity);
         self.replay.idle = unchanged.or(activity.map(|activity| (activity, now)));
         if self.replay.idle.take_if(|(_, since)| now >= *since + HUNG_AFTER).is_some() {

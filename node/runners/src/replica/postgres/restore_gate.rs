@@ -28,7 +28,8 @@ pub(super) fn is_open(layout: &Layout) -> bool {
 /// Wraps `restore_command` in a subshell that can be killed. The status is then 1, because PostgreSQL takes a signal as fatal.
 pub(super) fn wrap(layout: &Layout, command: &str) -> String {
     let escape = |text: &str| text.replace('\'', r"'\''");
-    let (gate, command) = (escape(&path(layout).to_string_lossy()).replace('%', "%%"), escape(command));
+    let gate = escape(&path(layout).to_string_lossy()).replace('%', "%%");
+    let command = escape(command);
     format!(
         "_g='{gate}'; ([ -e \"$_g\" ] && /bin/sh \"$_g\" %f || exit 1; eval '{command}'; exit); \
          _s=$?; [ -e \"$_g\" ] || exit 1; exit $_s"

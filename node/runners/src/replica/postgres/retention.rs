@@ -82,7 +82,8 @@ impl State {
 
     /// Records the slots that retain too much, and returns the failure of the first that is unused or has stalled.
     fn note_slots(&mut self, slots: &[Slot<'_>], now: Instant) -> Option<String> {
-        let (before, mut failure) = (std::mem::take(&mut self.slots), None);
+        let before = std::mem::take(&mut self.slots);
+        let mut failure = None;
         for slot in slots {
             let unchanged = before.get(slot.name).filter(|(position, _)| position == slot.position);
             let since = unchanged.map_or(now, |(_, since)| *since);

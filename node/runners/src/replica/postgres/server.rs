@@ -86,7 +86,8 @@ impl Postgres {
         let was_killed = layout.data.join("postmaster.pid").exists();
         lock_file::release(&layout.data).await?;
         let (version, control) = tokio::join!(tools::check_version(&layout), ControlData::read(&layout));
-        let (version, control) = (version?, control?);
+        let version = version?;
+        let control = control?;
         tablespaces::check_present(&layout, version)?;
         wal_directory::place(&layout, version).await?;
         // A standby whose replay has failed exits without a shutdown, but removes its lock file.

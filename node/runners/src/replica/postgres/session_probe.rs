@@ -29,7 +29,8 @@ pub(super) struct State {
 impl Postgres {
     /// Starts a test if one is due, and records the result of the previous one. Only a failure is an outcome.
     pub(super) async fn probe_session(&mut self) {
-        let (probe, now) = (&mut self.session_probe, task_clock::now());
+        let probe = &mut self.session_probe;
+        let now = task_clock::now();
         if let Some(result) = Background::take(&mut probe.test).await {
             let failure = result.ok().flatten();
             probe.due = Some(now + if failure.is_some() { SHORT_INTERVAL } else { INTERVAL });

@@ -203,7 +203,8 @@ impl Postgres {
         if *declared == self.settings.accepted.hba || self.settings.invalid_hba.is_some() {
             return Ok(());
         }
-        let (path, text) = (config::hba_path(&self.layout), self.hba_file(declared));
+        let path = config::hba_path(&self.layout);
+        let text = self.hba_file(declared);
         replace_file(&path, &text)?;
         let errors =
             self.session.rows("SELECT line_number, error FROM pg_hba_file_rules WHERE type IS NULL").await;

@@ -246,7 +246,8 @@ impl Postgres {
     }
 
     fn take_slots(&mut self, directive: &Directive, slots: &[Row]) {
-        let (members, is_primary) = (self.slot_members(directive), self.role == Role::Primary);
+        let members = self.slot_members(directive);
+        let is_primary = self.role == Role::Primary;
         let valid = || slots.iter().filter(|slot| !slot.is_true("is_invalid"));
         // A standby's own slot does not follow the primary's, and may be replaced at any time.
         let is_current = |slot: &&Row| {
@@ -275,7 +276,8 @@ impl Postgres {
         let is_current =
             |slot: &Row| order.failover.contains(slot.text("slot_name")) && !slot.is_true("is_invalid");
         let differs = copies.clone().count() != order.failover.len() || !copies.into_iter().all(is_current);
-        let (is_awaited, now) = (differs && self.slots.synchronizes(directive), task_clock::now());
+        let is_awaited = differs && self.slots.synchronizes(directive);
+        let now = task_clock::now();
         self.slots.awaited.take_if(|(names, _)| !is_awaited || *names != order.failover);
         if is_awaited
             && now < self.slots.awaited.get_or_insert_with(|| (order.failover.clone(), now)).1 + PROMPT_TIME

@@ -128,9 +128,13 @@ impl Postgres {
 
     pub(super) async fn stop_receiving(&mut self, directive: &Directive) -> Result<Position, Error> {
         if self.role != Role::Detached {
-            (self.role, self.standby, self.urgent_retry) = (Role::Detached, State::default(), URGENT_RETRY);
+            self.role = Role::Detached;
+            self.standby = State::default();
+            self.urgent_retry = URGENT_RETRY;
         }
-        (self.standby.response, self.hold, self.replay.bound) = (None, None, None);
+        self.standby.response = None;
+        self.hold = None;
+        self.replay.bound = None;
         self.close_gate()?;
         self.standby.is_response_delayed = directive.delay().is_some();
         if self.standby.is_response_delayed {
@@ -175,8 +179,8 @@ impl Postgres {
             return Background::take(&mut self.standby.wal_end).await.transpose();
         }
         let startup = self.processes("startup").pop();
-        let (sleeps, now) =
-            (startup.and_then(|(pid, _)| count_sleeps_if_asleep(&pid.to_string())), task_clock::now());
+        let sleeps = startup.and_then(|(pid, _)| count_sleeps_if_asleep(&pid.to_string()));
+        let now = task_clock::now();
         let unchanged = self.standby.asleep.filter(|(before, _)| Some(*before) == sleeps);
         self.standby.asleep = unchanged.or(sleeps.map(|sleeps| (sleeps, now)));
         if self.standby.asleep.take_if(|(_, since)| now >= *since + ASLEEP_TIME).is_some() {
@@ -191,11 +195,14 @@ impl Postgres {
     /// Waits until every complete record has been replayed, and returns the end of the last one.
     async fn finish_replay(&mut self, directive: &Directive) -> Result<u64, Error> {
         let deadline = task_clock::now() + DETACH_TIME.max(5 * self.urgent_retry);
-        let (mut idle, mut first): (Option<Idle>, _) = (None, None);
+        let mut idle: Option<Idle> = None;
+        let mut first = None;
         loop {
             let row = self.status().await?;
-            let (received, replayed) = (row.lsn("received").unwrap_or(0), row.lsn("replayed").unwrap_or(0));
-            let (event, first) = (row.text("wait_event"), *first.get_or_insert(replayed));
+            let received = row.lsn("received").unwrap_or(0);
+            let replayed = row.lsn("replayed").unwrap_or(0);
+            let event = row.text("wait_event");
+            let first = *first.get_or_insert(replayed);
             if row.is_true("is_paused") {
                 self.restart_if_too_small(directive).await?;
                 self.session.rows("SELECT pg_wal_replay_resume()").await?;
@@ -335,7 +342,8 @@ impl Postgres {
         is_waiting: bool,
     ) -> Result<(), Error> {
         let Order::Follow { forks, .. } = &directive.order else { return Ok(()) };
-        let (now, bytes) = (task_clock::now(), self.running.segment_bytes);
+        let now = task_clock::now();
+        let bytes = self.running.segment_bytes;
         match Background::take(&mut self.standby.probe).await {
             Some(Ok(source)) if source.timeline == Some(directive.timeline) => {
                 self.standby.problem = None;
@@ -361,7 +369,8 @@ impl Postgres {
         }
         if now >= *self.standby.next_probe.get_or_insert(now + PROBE_INTERVAL) && self.standby.probe.is_none()
         {
-            let (layout, host) = (self.layout.clone(), upstream(directive)?.to_owned());
+            let layout = self.layout.clone();
+            let host = upstream(directive)?.to_owned();
             let start = |fork: &Fork| Position { timeline: fork.timeline, ..fork.parent };
             let segments: Vec<_> =
                 history::ancestry(forks).map(|fork| history::segment_name(start(fork), bytes)).collect();
@@ -397,7 +406,8 @@ impl Postgres {
         if let Some(cause) = cause.filter(|_| !self.standby.needs_copy) {
             log_line(cause);
         }
-        (self.standby.needs_copy, self.standby.problem) = (cause.is_some(), None);
+        self.standby.needs_copy = cause.is_some();
+        self.standby.problem = None;
         self.standby.stalled_at = is_removed.then_some(offset);
     }
 }

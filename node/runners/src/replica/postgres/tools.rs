@@ -112,7 +112,8 @@ pub(super) async fn program_version(layout: &Layout) -> Result<u32, Error> {
 /// The same, if it is also that of the data.
 pub(super) async fn check_version(layout: &Layout) -> Result<u32, Error> {
     let version = program_version(layout).await?;
-    let (bin, data) = (layout.spec.programs.directory(), layout.data.display());
+    let bin = layout.spec.programs.directory();
+    let data = layout.data.display();
     let path = layout.data.join("PG_VERSION");
     let stored = std::fs::read_to_string(&path).map_err(Error::io("read", &path))?;
     if stored.trim() != version.to_string() {
@@ -190,7 +191,8 @@ pub(super) async fn last_wal_record(
     let Some(mut command) = waldump(layout, control, start, &[])? else { return Ok(None) };
     let mut job = process::spawn(&mut command)?;
     let read = async {
-        let (mut last, mut stderr) = (None, String::new());
+        let mut last = None;
+        let mut stderr = String::new();
         // The line of one commit can be longer than the output that `process::run` keeps.
         let mut lines =
             BufReader::new(job.0.stdout.take().ok_or(std::io::ErrorKind::BrokenPipe)?).split(b'\n');

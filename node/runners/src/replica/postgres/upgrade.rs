@@ -79,7 +79,8 @@ impl Postgres {
         own: &Report,
     ) -> Option<UpgradeReport> {
         let order = directive.upgrade.as_deref()?;
-        let (layout, other) = (self.layout.clone(), other_layout(&self.layout, order));
+        let layout = self.layout.clone();
+        let other = other_layout(&self.layout, order);
         let known = self.upgrade.report.take().filter(|report| report.request == order.request);
         self.upgrade.is_superseded |= known.is_none() && self.upgrade.work.is_some();
         let mut report =
@@ -105,7 +106,8 @@ impl Postgres {
             }
             UpgradeTask::Delete if is_due && is_replicated => {
                 self.upgrade.failed_at = None;
-                let (set, settings) = (order.other_set.clone(), directive.settings.clone());
+                let set = order.other_set.clone();
+                let settings = directive.settings.clone();
                 let delete = async move {
                     references::check(&other.data, &layout, &settings, &layout.data)?;
                     directories::delete(&other, &set).await.map(|()| Vec::new())
@@ -130,7 +132,8 @@ impl Postgres {
                     log_line(&error);
                 }
                 self.upgrade.failed_at = Some(task_clock::now());
-                (report.result, report.text) = (UpgradeResult::Failed, error.to_string());
+                report.result = UpgradeResult::Failed;
+                report.text = error.to_string();
             }
             None => {}
         }

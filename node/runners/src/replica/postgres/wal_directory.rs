@@ -55,9 +55,11 @@ pub(super) fn check(layout: &Layout) -> Result<(), Error> {
 pub(super) async fn place(layout: &Layout, version: u32) -> Result<(), Error> {
     check(layout)?;
     clear_spare(layout).await?;
-    let (wal, spare, name) = (layout.wal(), spare(layout), wal_entry(version));
-    let (present, wanted) =
-        (fs::read_link(&wal).ok(), layout.external.wal.as_ref().map(|path| path.join(&name)));
+    let wal = layout.wal();
+    let spare = spare(layout);
+    let name = wal_entry(version);
+    let present = fs::read_link(&wal).ok();
+    let wanted = layout.external.wal.as_ref().map(|path| path.join(&name));
     if present == wanted || wanted.is_none() && present.is_some_and(|target| !target.ends_with(&name)) {
         return Ok(());
     }
@@ -102,7 +104,8 @@ async fn exchange(layout: &Layout) -> Result<(), Error> {
 fn duplicate(from: &Path, to: &Path, takes_all: bool) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        let source = entry.path();
+        let target = to.join(entry.file_name());
         if !takes_all && !is_wal_file(&entry.file_name()) {
             continue;
         }
@@ -122,7 +125,8 @@ fn duplicate(from: &Path, to: &Path, takes_all: bool) -> io::Result<()> {
 async fn clear_spare(layout: &Layout) -> Result<(), Error> {
     let spare = spare(layout);
     let Ok(target) = fs::read_link(&spare) else { return remove(&spare).await };
-    let (wal, target) = (layout.wal(), layout.data.join(target));
+    let wal = layout.wal();
+    let target = layout.data.join(target);
     let own = fs::canonicalize(&wal).map_err(Error::io("read", &wal))?;
     if fs::canonicalize(&target).is_ok_and(|real| real != own) {
         let is_entry = external::major_version(&layout.data)

@@ -99,7 +99,9 @@ impl Keeper {
                 return Err(exceeded());
             }
             if needed > kept {
-                let (slot, high, low) = (&self.slot, needed >> 32, needed & 0xffff_ffff);
+                let slot = &self.slot;
+                let high = needed >> 32;
+                let low = needed & 0xffff_ffff;
                 let advance = format!(
                     "COMMIT; SELECT end_lsn FROM pg_replication_slot_advance('{slot}', '{high:X}/{low:X}')"
                 );

@@ -74,7 +74,8 @@ impl Commands {
     /// Removes the secrets from all text that can become a message, which every user of the cluster may read.
     fn without_secrets(&self, result: process::Output) -> process::Output {
         let redact = |text: &str| muster_template::redact(text, self.secrets.iter().map(String::as_str));
-        let (stdout, stderr) = (output::redacted(&result.stdout, redact), redact(&result.stderr));
+        let stdout = output::redacted(&result.stdout, redact);
+        let stderr = redact(&result.stderr);
         process::Output { status: result.status, stdout, stderr }
     }
 

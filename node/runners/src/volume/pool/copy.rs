@@ -147,7 +147,8 @@ fn check(
     parts: &[(Part, u64)],
 ) -> Result<(), VolumeError> {
     let find = |part: &Part| entries.get(&part.to_string()).copied();
-    let (service, pool) = (&resource.name.service, &resource.pool);
+    let service = &resource.name.service;
+    let pool = &resource.pool;
     if resource.directive.is_allocated
         && let Some((lost, _)) =
             parts.iter().find(|(part, _)| find(part).is_none() && pending_of(resource, part).is_none())

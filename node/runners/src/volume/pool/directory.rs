@@ -65,7 +65,8 @@ impl Directory {
     fn load_snapshot(&self, snapshot: &Part, file: &Part, disk: &Path) -> Result<(), VolumeError> {
         let differences = loop_device::attach(&self.path(file))?;
         let persistence = if matches!(snapshot.kind, Kind::Snapshot(_)) { "P" } else { "N" };
-        let (sectors, chunk) = (loop_device::sectors(disk)?, CHUNK_BYTES / 512);
+        let sectors = loop_device::sectors(disk)?;
+        let chunk = CHUNK_BYTES / 512;
         let table = format!(
             "0 {sectors} snapshot {} {} {persistence} {chunk}",
             disk.display(),
@@ -76,7 +77,8 @@ impl Directory {
 
     /// Activates an operator's snapshot after a reboot. It must see every write, so its origin must not exist yet.
     fn restore_snapshot(&self, snapshot: &Part) -> Result<(), VolumeError> {
-        let (name, data) = (snapshot.to_string(), snapshot.sibling(Kind::Data));
+        let name = snapshot.to_string();
+        let data = snapshot.sibling(Kind::Data);
         let is_kept = matches!(snapshot.kind, Kind::Snapshot(_)) && !snapshot.is_temporary;
         if !is_kept || mapper::find(&data.to_string()).is_some() {
             return Ok(());
@@ -155,7 +157,8 @@ impl Store for Directory {
     }
 
     fn note(&self, part: &Part) -> Result<Option<String>, VolumeError> {
-        let (path, mut note) = (self.path(part), [0; MAX_NOTE_BYTES]);
+        let path = self.path(part);
+        let mut note = [0; MAX_NOTE_BYTES];
         match rustix::fs::getxattr(&path, NOTE, &mut note) {
             Ok(length) => Ok(Some(String::from_utf8_lossy(&note[..length]).into_owned())),
             Err(Errno::NODATA) => Ok(None),
@@ -210,7 +213,9 @@ impl Store for Directory {
     }
 
     fn take_snapshot(&self, snapshot: &Part, bytes: u64) -> Result<PathBuf, VolumeError> {
-        let (data, file, name) = (snapshot.sibling(Kind::Data), snapshot.temporary(), snapshot.to_string());
+        let data = snapshot.sibling(Kind::Data);
+        let file = snapshot.temporary();
+        let name = snapshot.to_string();
         let disk = loop_device::attach(&self.path(&data))?;
         self.extend(&file, bytes)?;
         self.load_snapshot(snapshot, &file, &disk)?;

@@ -37,7 +37,9 @@ struct LogicalVolume {
 impl LogicalVolume {
     fn parse(line: &str) -> Option<Self> {
         let mut fields = line.split_whitespace();
-        let (name, bytes, attributes) = (fields.next()?, fields.next()?.parse().ok()?, fields.next()?);
+        let name = fields.next()?;
+        let bytes = fields.next()?.parse().ok()?;
+        let attributes = fields.next()?;
         let tags = fields.flat_map(|tags| tags.split(',')).map(str::to_owned).collect();
         Some(Self { name: name.to_owned(), bytes, attributes: attributes.to_owned(), tags })
     }
@@ -210,7 +212,8 @@ impl Store for VolumeGroup {
         let size = format!("--size={bytes}b");
         match self.find(part)?.map(|volume| volume.extent()) {
             None => {
-                let (tag, name) = (format!("--addtag={DIRTY_TAG}0"), format!("--name={part}"));
+                let tag = format!("--addtag={DIRTY_TAG}0");
+                let name = format!("--name={part}");
                 self.change("lvcreate", &["--yes", &size, &tag, &name, &self.name])?;
             }
             Some(extent) if extent.reserved < bytes => {
@@ -261,8 +264,10 @@ impl Store for VolumeGroup {
     }
 
     fn take_snapshot(&self, snapshot: &Part, bytes: u64) -> Result<PathBuf, VolumeError> {
-        let (size, chunk) = (format!("--size={bytes}b"), format!("--chunksize={}k", CHUNK_BYTES >> 10));
-        let (name, origin) = (format!("--name={snapshot}"), self.id(&snapshot.sibling(Kind::Data)));
+        let size = format!("--size={bytes}b");
+        let chunk = format!("--chunksize={}k", CHUNK_BYTES >> 10);
+        let name = format!("--name={snapshot}");
+        let origin = self.id(&snapshot.sibling(Kind::Data));
         self.change("lvcreate", &["--yes", "--snapshot", &size, &chunk, &name, &origin])?;
         Ok(self.path(snapshot))
     }

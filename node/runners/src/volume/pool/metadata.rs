@@ -73,7 +73,8 @@ pub(super) fn mark_in_sync(
 
 /// Reads the sizes in the superblock.
 pub(super) fn read(path: &Path) -> Result<Recorded, VolumeError> {
-    let (mut device, mut metadata) = ([0; 8], [0; 4]);
+    let mut device = [0; 8];
+    let mut metadata = [0; 4];
     let read = File::open(path).and_then(|file| {
         file.read_exact_at(&mut device, DEVICE_SIZE_FIELD)?;
         file.read_exact_at(&mut metadata, SIZE_FIELD)
@@ -88,7 +89,9 @@ pub(super) fn read(path: &Path) -> Result<Recorded, VolumeError> {
 
 /// Reads the generation identifiers in the superblock, for the data with this name.
 pub(super) fn history(path: &Path, name: String) -> Option<DataHistory> {
-    let (file, mut generations, mut flags) = (File::open(path).ok()?, [[0; 8]; 4], [0; 4]);
+    let file = File::open(path).ok()?;
+    let mut generations = [[0; 8]; 4];
+    let mut flags = [0; 4];
     file.read_exact_at(generations.as_flattened_mut(), GENERATIONS_FIELD).ok()?;
     file.read_exact_at(&mut flags, FLAGS_FIELD).ok()?;
     // The lowest bit is the role at the time, which DRBD ignores in comparisons.

@@ -49,7 +49,8 @@ pub(in crate::volume) struct Part {
 
 impl Part {
     pub(in crate::volume) fn new(copy: &CopyName, minor: u32, kind: Kind) -> Self {
-        let (cluster, label) = (copy.cluster.clone(), label(&copy.service));
+        let cluster = copy.cluster.clone();
+        let label = label(&copy.service);
         Self { cluster, number: copy.number, label, minor, kind, is_temporary: false }
     }
 
@@ -93,7 +94,8 @@ impl Part {
                 Kind::Job { job: u32::from_str_radix(job, 16).ok()?, run: u32::from_str_radix(run, 16).ok()? }
             }
         };
-        let (number, minor) = (Revision(number.parse().ok()?), minor.parse().ok()?);
+        let number = Revision(number.parse().ok()?);
+        let minor = minor.parse().ok()?;
         let part =
             Self { cluster: cluster.to_owned(), number, label: label.to_owned(), minor, kind, is_temporary };
         (part.to_string() == name).then_some(part)

@@ -22,7 +22,8 @@ pub(super) fn check(pool: &str) -> Result<(), VolumeError> {
         programs.copied().filter(|(program, _)| tool::find(program).is_none()).unzip();
     packages.dedup();
     if !missing.is_empty() {
-        let (missing, packages) = (missing.join(", "), packages.join(" "));
+        let missing = missing.join(", ");
+        let packages = packages.join(" ");
         return Err(VolumeError(format!("programs are missing ({missing}); run 'apt install {packages}'")));
     }
     check_drbd(std::fs::read_to_string("/proc/drbd").ok().as_deref())?;

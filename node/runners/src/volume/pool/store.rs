@@ -104,7 +104,8 @@ pub(in crate::volume) fn lock() -> Result<File, VolumeError> {
 /// Waits for the lock for a limited time.
 pub(in crate::volume) fn lock_within(limit: Duration) -> Result<File, VolumeError> {
     let file = OpenOptions::new().append(true).create(true).mode(0o600).open(LOCK_FILE);
-    let (file, start) = (file.map_err(VolumeError::io(LOCK_FILE))?, clock::monotonic());
+    let file = file.map_err(VolumeError::io(LOCK_FILE))?;
+    let start = clock::monotonic();
     loop {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(file),

@@ -47,14 +47,16 @@ impl Completion {
 
     /// Queues the missing files. The server keeps all WAL until this returns.
     pub async fn run(self) -> Result<Finding, Error> {
-        let (wal, reader) = (self.layout.wal(), Reader::for_search(&self.layout));
+        let wal = self.layout.wal();
+        let reader = Reader::for_search(&self.layout);
         // While the store is unavailable, every file would appear to be missing. This wait ends with the run, and the probe
         // `archive` reports it.
         while is_queued(&wal, &history::file_name(self.timeline)) {
             tokio::time::sleep(ARCHIVER_INTERVAL).await;
         }
         let mut oldest = self.ancestors.last().map_or(self.timeline, |fork| fork.timeline);
-        let (mut missing, mut finding) = (Vec::new(), Finding::Complete);
+        let mut missing = Vec::new();
+        let mut finding = Finding::Complete;
         for position in history::segments(&self.ancestors, 0, self.segment_bytes).rev() {
             let name = self.name(position);
             let is_local = wal.join(&name).exists();
@@ -96,7 +98,8 @@ impl Completion {
 
     /// A missing segment is a gap unless it precedes the archive. No primary of Muster has timeline 1.
     async fn judge(&self, segment: Position, ancestors: usize) -> Result<Finding, Error> {
-        let (reader, own) = (Reader::for_search(&self.layout), history::file_name(self.timeline));
+        let reader = Reader::for_search(&self.layout);
+        let own = history::file_name(self.timeline);
         if self.is_first || segment.timeline == 1 {
             return Ok(Finding::Complete);
         } else if reader.lacks(&own).await? {

@@ -103,7 +103,8 @@ impl Postgres {
             access.send_replace(None);
             path.clone_from(&directive.lineage);
             self.layout.spec.archive = path.is_some().then(|| files.commands());
-            (self.archive.repository, self.archive.report) = (repository::State::default(), None);
+            self.archive.repository = repository::State::default();
+            self.archive.report = None;
             self.archiver.keeps_all_wal = false;
             for test in [Test::BaseBackup, Test::RecoveryPoint, Test::RepositoryArchiver] {
                 self.outcomes.forget(test);

@@ -39,7 +39,8 @@ impl<'a> Reader<'a> {
         let expand =
             |part: &str| part.replace("%f", name).replace("%p", self.target).replace("%r", &"0".repeat(24));
         let script = command.split("%%").map(expand).collect::<Vec<_>>().join("%");
-        let (mut shell, target) = (process::command("/bin/sh"), self.layout.data.join(self.target));
+        let mut shell = process::command("/bin/sh");
+        let target = self.layout.data.join(self.target);
         let _left_by_an_interruption = fs::remove_file(&target).await;
         let output =
             process::run(shell.args(["-c", &script]).current_dir(&self.layout.data), self.limit).await;
@@ -109,7 +110,8 @@ impl Postgres {
         }
         self.outcomes.forget(Test::ArchiveRead);
         self.archiver.probe = wanted.map(|timeline| {
-            let (layout, outcomes) = (self.layout.clone(), self.outcomes.clone());
+            let layout = self.layout.clone();
+            let outcomes = self.outcomes.clone();
             let probe = tokio::spawn(async move {
                 tokio::time::sleep(FIRST_DELAY).await;
                 let run = move || match &access {

@@ -71,7 +71,8 @@ impl Postgres {
         {
             self.wake_archiver();
         }
-        let (access, flushed) = (self.lineage.access.borrow().clone(), queue.flushed);
+        let access = self.lineage.access.borrow().clone();
+        let flushed = queue.flushed;
         if let Some(access) = access
             && let Err(error) = self.examine_stanza(&access, queue).await
         {
@@ -122,7 +123,8 @@ impl Postgres {
 
     /// Drops a backlog that has taken half of the free space. pgBackRest's own limit would need a command that runs and ends.
     async fn limit_backlog(&mut self, queue: &Queue) {
-        let (wal, state) = (self.layout.wal(), &mut self.archive.repository);
+        let wal = self.layout.wal();
+        let state = &mut self.archive.repository;
         if let Some(Err(error)) = Background::take(&mut state.checkpoint).await {
             log_line(format_args!("cannot remove the dropped WAL: {error}"));
         }
@@ -162,7 +164,8 @@ impl Postgres {
         let state = &mut self.archive.repository;
         state.schedule.watch_backups(&self.layout.wal());
         if Background::take(&mut state.creation).await.transpose()?.is_some() {
-            (state.has_stanza, state.is_verified) = (true, true);
+            state.has_stanza = true;
+            state.is_verified = true;
         }
         if let Some((contents, queue)) = Background::take(&mut state.listing).await.transpose()? {
             return self.compare_contents(contents, &queue);
@@ -185,8 +188,9 @@ impl Postgres {
         Contents { listing, mut backups }: Contents,
         queue: &Queue,
     ) -> Result<(), Error> {
-        let (wal, bytes, state) =
-            (self.layout.wal(), self.running.segment_bytes, &mut self.archive.repository);
+        let wal = self.layout.wal();
+        let bytes = self.running.segment_bytes;
+        let state = &mut self.archive.repository;
         let name = |at: &Position| history::segment_name(*at, bytes);
         let end = Position { timeline: self.archive.timeline, offset: queue.flushed };
         let ends: Vec<_> = self.archive.ancestors.iter().copied().chain([end]).collect();
@@ -213,7 +217,8 @@ impl Postgres {
             state.gap = Some(Gap { segment, intact_until: before.map(|it| it.backup.timestamp.end()) });
         }
         repairs.iter().rev().try_for_each(|name| enqueue(&wal, name))?;
-        (state.is_listed, state.latest_backup) = (true, backups.pop());
+        state.is_listed = true;
+        state.latest_backup = backups.pop();
         let interval = if repairs.is_empty() { LIST_INTERVAL } else { REPAIR_INTERVAL };
         state.schedule.note_success(state.latest_backup.as_ref().map(|latest| name(&latest.start)), interval);
         self.archiver.keeps_all_wal = false;

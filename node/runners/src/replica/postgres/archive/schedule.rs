@@ -30,7 +30,8 @@ impl Schedule {
             [".backup.ready", ".backup.done"].into_iter().flat_map(|status| super::with_status(wal, status));
         let latest = names.filter_map(|name| Some(name.split_once('.')?.0.to_owned())).max();
         if let Some(segment) = latest.filter(|new| self.ended.as_ref().is_none_or(|(old, _)| old < new)) {
-            (self.ended, self.due) = (Some((segment, task_clock::now())), None);
+            self.ended = Some((segment, task_clock::now()));
+            self.due = None;
         }
     }
 
@@ -52,7 +53,8 @@ impl Schedule {
     }
 
     pub fn note_success(&mut self, backup_start: Option<String>, interval: Duration) {
-        (self.backup_start, self.failures) = (backup_start, Failures::default());
+        self.backup_start = backup_start;
+        self.failures = Failures::default();
         self.due = Some(task_clock::now() + self.unlisted_for().map_or(interval, |age| age.min(interval)));
     }
 

@@ -59,8 +59,9 @@ impl Postgres {
         directive: &Directive,
         ancestors: Vec<Position>,
     ) {
-        let (layout, timeline, segment_bytes) =
-            (self.layout.clone(), directive.timeline, self.running.segment_bytes);
+        let layout = self.layout.clone();
+        let timeline = directive.timeline;
+        let segment_bytes = self.running.segment_bytes;
         let partial = ancestors.last().map(|fork| history::segment_name(*fork, segment_bytes));
         let copy = partial.map(|name| super::keep_partial_segment(layout.wal(), name));
         self.archive = State {
@@ -138,7 +139,8 @@ impl Postgres {
 
     /// Advances the recovery point. Returns `None` if `archive_mode` is off.
     async fn measure_archive(&mut self, now: Instant) -> Result<Option<Queue>, Error> {
-        let (time, bytes) = (clock::wall_now(), self.running.segment_bytes);
+        let time = clock::wall_now();
+        let bytes = self.running.segment_bytes;
         let row = self.session.row(QUERY).await?;
         let offsets = row.lsn("inserted").zip(row.lsn("flushed")).filter(|_| !row.is_true("is_off"));
         let Some((inserted, flushed)) = offsets else { return Ok(None) };
@@ -181,7 +183,8 @@ impl Postgres {
     async fn test_base_backup(&mut self, directive: &Directive) {
         let State { schedule, backup, .. } = &mut self.archive;
         let Some(repository) = &directive.settings.copy.pgbackrest else {
-            (*schedule, *backup) = (Schedule::default(), None);
+            *schedule = Schedule::default();
+            *backup = None;
             return self.outcomes.forget(Test::BaseBackup);
         };
         schedule.watch_backups(&self.layout.wal());

@@ -19,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Writes a restore point on the local primary, and waits until the archiver has processed its segment.
 pub(super) async fn write(primary: &Layout) -> Result<Marker, Error> {
-    let (mut session, name) = (primary.session(), format!("muster-{:016x}", random()?));
+    let mut session = primary.session();
+    let name = format!("muster-{:016x}", random()?);
     let query = format!(
         "SELECT pg_create_restore_point('{name}') AS point, left(pg_walfile_name(pg_current_wal_lsn()), 8) AS timeline, \
          pg_size_bytes(current_setting('wal_segment_size')) AS bytes; SELECT pg_switch_wal()"
@@ -31,12 +32,14 @@ pub(super) async fn write(primary: &Layout) -> Result<Marker, Error> {
     });
     let segment = segment.ok_or_else(|| Error::Failed("PostgreSQL returned no position".to_owned()))?;
     let queued = primary.wal().join(format!("archive_status/{segment}.ready"));
-    let (mut count, mut since) = (None, task_clock::now());
+    let mut count = None;
+    let mut since = task_clock::now();
     while queued.exists() {
         let rows = session.rows_within("SELECT archived_count FROM pg_stat_archiver", QUERY_TIME).await?;
         let latest = rows.first().and_then(|row| row.number::<u64>("archived_count"));
         if latest != count {
-            (count, since) = (latest, task_clock::now());
+            count = latest;
+            since = task_clock::now();
         } else if since.elapsed() >= STALL_TIME {
             return Err(Error::Failed(format!(
                 "the primary has archived no WAL for {} s; check the store and the database's log",

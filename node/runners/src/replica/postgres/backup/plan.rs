@@ -137,13 +137,15 @@ impl Plan {
         request: &Request,
         work: &Path,
     ) -> Result<Self, Error> {
-        let (candidates, bytes) = (request.candidates(catalog)?, catalog.segment_bytes());
+        let candidates = request.candidates(catalog)?;
+        let bytes = catalog.segment_bytes();
         let timeline_of =
             |backup: &Backup| segment_start(&backup.archive.start, bytes).unwrap_or_default().timeline;
         let listing = repository.listing(bytes).await?;
         let marked = request.marker.as_ref().and_then(|marker| segment_start(&marker.segment, bytes));
         let known = request.last_needed_segment().and_then(|name| segment_start(name, bytes));
-        let (mut last, mut lost_history) = (marked.or(listing.newest().max(known)).unwrap_or_default(), None);
+        let mut last = marked.or(listing.newest().max(known)).unwrap_or_default();
+        let mut lost_history = None;
         let own = candidates.first().map_or(0, |backup| timeline_of(backup));
         if last.timeline > own && !listing.histories.contains(&last.timeline) {
             lost_history = Some(history::file_name(last.timeline));
@@ -160,7 +162,8 @@ impl Plan {
             let cause = "the archive lacks the WAL that makes the backup consistent";
             Error::Failed(format!("{cause}; choose a later time, or take a new backup"))
         })?;
-        let (missing, mut gap_error) = (missing.or(lost_history), None);
+        let missing = missing.or(lost_history);
+        let mut gap_error = None;
         let marker = request.marker.as_ref().filter(|_| missing.is_none());
         if let Some(name) = missing.as_ref().filter(|_| request.accept_loss) {
             log_line(format_args!("the WAL archive lacks {name}; the restore ends there at the latest"));

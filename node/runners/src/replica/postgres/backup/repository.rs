@@ -61,7 +61,8 @@ async fn request(command: &mut Command) -> Result<String, Error> {
 /// Runs a command that may take hours. `report` receives its percentage.
 async fn transfer(command: &mut Command, report: impl Fn(u8)) -> Result<(), Error> {
     command.args(["--log-level-console=detail", "--log-level-stderr=off"]);
-    let (mut job, mut errors) = (process::spawn(command)?, String::new());
+    let mut job = process::spawn(command)?;
+    let mut errors = String::new();
     report(0);
     copy::read_lines(job.0.stdout.take(), PROGRAM, |line| {
         if let Some((_, error)) = line.split_once("ERROR: ").filter(|_| errors.len() < MAX_LINE_BYTES) {
@@ -106,8 +107,8 @@ impl Repository {
         directory: &Path,
     ) -> Result<Vec<Position>, Error> {
         let name = history::file_name(timeline);
-        let (source, path) =
-            (format!("archive/{STANZA}/{}/{name}", catalog.archive_id()), directory.join(name));
+        let source = format!("archive/{STANZA}/{}/{name}", catalog.archive_id());
+        let path = directory.join(name);
         fs::write(&path, self.request("repo-get", &[&source]).await?).map_err(Error::io("write", &path))?;
         history::ancestors(directory, timeline)
     }

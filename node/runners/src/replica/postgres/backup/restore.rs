@@ -63,7 +63,8 @@ fn without_worker_limit(overrides: &[u8]) -> Vec<u8> {
 
 impl<'a> Restore<'a> {
     pub fn new(job: &'a Job<'a>, staging: &'a Staging, plan: &'a Plan) -> Self {
-        let (data, state) = (staging.data(), staging.work());
+        let data = staging.data();
+        let state = staging.work();
         let layout = Layout { data, socket_dir: config::socket_dir(&state), state, ..job.layout.clone() };
         Self { job, staging, plan, layout }
     }
@@ -106,8 +107,8 @@ impl<'a> Restore<'a> {
 
     /// Returns their major version.
     async fn check_programs(&self) -> Result<u32, Error> {
-        let (version, bin) =
-            (tools::program_version(&self.layout).await?, self.layout.spec.programs.directory());
+        let version = tools::program_version(&self.layout).await?;
+        let bin = self.layout.spec.programs.directory();
         if let Some(needed) = self.plan.version.filter(|needed| *needed != version) {
             return Err(Error::Failed(format!(
                 "the backup belongs to PostgreSQL {needed}, but {bin} has version {version}; install version {needed}, and \
@@ -125,7 +126,8 @@ impl<'a> Restore<'a> {
     }
 
     async fn restore_files(&self) -> Result<(), Error> {
-        let (Self { job, layout, .. }, label) = (self, &self.plan.backup.label);
+        let Self { job, layout, .. } = self;
+        let label = &self.plan.backup.label;
         let details = job.repository.catalog(Some(label)).await?.backups.pop();
         let details =
             details.ok_or_else(|| Error::Failed(format!("backup {label} has expired; try again")))?;
@@ -159,8 +161,10 @@ impl<'a> Restore<'a> {
 
     /// Returns a server that accepts connections.
     async fn reach_target(&self) -> Result<PrivateServer, Error> {
-        let (plan, is_timed) = (self.plan, matches!(self.plan.target, Target::Time(_)));
-        let (mut server, mut target) = (self.replay(&plan.target).await?, &plan.target);
+        let plan = self.plan;
+        let is_timed = matches!(self.plan.target, Target::Time(_));
+        let mut server = self.replay(&plan.target).await?;
+        let mut target = &plan.target;
         // PostgreSQL recognises a time only by a later commit.
         if is_timed && server.log.lacks_target {
             if let Some(error) = &plan.gap_error {

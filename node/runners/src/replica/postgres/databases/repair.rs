@@ -42,7 +42,8 @@ impl Round {
             Ok(catalog) => catalog,
             Err(error) => return Self::failed(declared, &error),
         };
-        let (mut round, mut failed) = (Self::default(), None);
+        let mut round = Self::default();
+        let mut failed = None;
         for role in &declared {
             // The alternate role must not become a member of an owner that was refused.
             let Some(found) = catalog.0.get(&role.name).filter(|_| failed != Some(&role.database)) else {
@@ -83,7 +84,8 @@ impl Round {
         if is_superuser && (!role.is_owner || role.name == role.database) {
             return Err(Error::Failed("the role is a superuser; use another name in databases".to_owned()));
         }
-        let (is_owner, record) = (role.is_owner, expected_record(role, found));
+        let is_owner = role.is_owner;
+        let record = expected_record(role, found);
         if is_owner && found.record != Some(record) {
             self.change(session, &record.statement(&role.database)).await?;
         }
@@ -91,7 +93,8 @@ impl Round {
             self.provide_role(session, role, password, found.role.as_ref(), was_applied).await?;
         }
         let role_identifier = escape_identifier(&role.name);
-        let (database, identifier) = (&role.database, escape_identifier(&role.database));
+        let database = &role.database;
+        let identifier = escape_identifier(&role.database);
         if found.is_closed && is_owner {
             self.report(format!(
                 "the database {database} accepts no connections; run ALTER DATABASE {identifier} ALLOW_CONNECTIONS true"
@@ -158,12 +161,14 @@ impl Round {
         found: Option<&Attributes>,
         was_applied: bool,
     ) -> Result<(), Error> {
-        let (name, identifier) = (&role.name, escape_identifier(&role.name));
+        let name = &role.name;
+        let identifier = escape_identifier(&role.name);
         let comment = format!("{COMMENT}{}", password.revision.0);
         let has_comment = found.is_some_and(|it| it.comment == comment);
         // Otherwise the declaration or the secret is new, and a difference is expected.
         let was_set_up = has_comment || was_applied;
-        let (mut statements, mut repairs) = (Vec::new(), Vec::new());
+        let mut statements = Vec::new();
+        let mut repairs = Vec::new();
         let sets_password = !found.is_some_and(|it| is_verifier_of(&it.verifier, &password.value));
         if sets_password {
             let (command, repair) = match found {
@@ -191,7 +196,8 @@ impl Round {
             ));
         }
         if !role.is_owner && !found.is_some_and(|it| it.acts_as_owner) {
-            let (owner, literal) = (escape_identifier(&role.database), escape_literal(&role.database));
+            let owner = escape_identifier(&role.database);
+            let literal = escape_literal(&role.database);
             statements
                 .push(format!("GRANT {owner} TO {identifier}; ALTER ROLE {identifier} SET role = {literal}"));
             repairs

@@ -52,7 +52,8 @@ pub(super) struct Source {
 impl Source {
     /// Asks the running server. It also refuses the objects that `pg_upgrade` would silently leave behind.
     pub async fn read(old: &Layout) -> Result<Self, Error> {
-        let (row, control) = (old.session().row(CLUSTER).await?, ControlData::read(old).await?);
+        let row = old.session().row(CLUSTER).await?;
+        let control = ControlData::read(old).await?;
         let keeps_slots = row.is_true("keeps_slots");
         let obstacles = [
             (
@@ -108,7 +109,8 @@ pub(super) async fn new_version(old: &Layout, target: &Layout) -> Result<u32, Er
             missing.display()
         )));
     }
-    let (present, version) = (tools::check_version(old).await?, tools::program_version(target).await?);
+    let present = tools::check_version(old).await?;
+    let version = tools::program_version(target).await?;
     if version <= present {
         return Err(Error::Failed(format!(
             "{} has PostgreSQL {version}, and the data belongs to version {present}; name a later major version",

@@ -39,7 +39,8 @@ pub(super) async fn run(
     options: &[String],
     on_step: impl Fn(&str),
 ) -> Result<(), Error> {
-    let (mut command, work) = (tools::tool(&new.layout, "pg_upgrade"), &new.layout.state);
+    let mut command = tools::tool(&new.layout, "pg_upgrade");
+    let work = &new.layout.state;
     command.current_dir(work).args(options).args(["--username", &old.user]);
     command.args([
         "--old-bindir",
@@ -64,7 +65,8 @@ pub(super) async fn run(
     let read = async {
         let stdout = job.0.stdout.take().ok_or(std::io::ErrorKind::BrokenPipe)?;
         let stderr = job.0.stderr.take().ok_or(std::io::ErrorKind::BrokenPipe)?;
-        let (mut stream, mut output) = (stdout.chain(stderr), Vec::new());
+        let mut stream = stdout.chain(stderr);
+        let mut output = Vec::new();
         while stream.read_buf(&mut output).await? > 0 {
             output.drain(..output.len().saturating_sub(MAX_OUTPUT_BYTES));
             let text = String::from_utf8_lossy(&output);

@@ -28,7 +28,8 @@ const OMITTED_SETTINGS: &str = "SELECT datname, split_part(entry, '=', 1) AS nam
 /// The trial server must be running, and empty.
 pub(super) async fn run(old: &Layout, trial: &Trial) -> Result<(), Error> {
     for setting in old.session().rows(OMITTED_SETTINGS).await? {
-        let (database, name) = (setting.text("datname"), setting.text("name"));
+        let database = setting.text("datname");
+        let name = setting.text("name");
         let query = format!("SELECT current_setting({}, true) IS NULL AS is_unknown", escape_literal(name));
         if trial.layout.session().row(&query).await?.is_true("is_unknown") {
             return Err(Error::Failed(format!(
@@ -87,13 +88,15 @@ fn parse_error(message: &str) -> Option<(usize, &str)> {
 
 /// Names the object at a line of the dump, from the comments before it. The statement is not quoted: it may contain a password.
 fn object_at(dump: &Path, line: usize) -> String {
-    let (mut database, mut object) = (None, None);
+    let mut database = None;
+    let mut object = None;
     for bytes in
         File::open(dump).into_iter().flat_map(|file| BufReader::new(file).split(b'\n')).take(line).flatten()
     {
         let text = String::from_utf8_lossy(&bytes);
         if let Some(name) = text.strip_prefix("-- Database ").and_then(|rest| rest.strip_suffix(" dump")) {
-            (database, object) = (Some(name.to_owned()), None);
+            database = Some(name.to_owned());
+            object = None;
         } else if let Some((name, rest)) =
             text.strip_prefix("-- Name: ").and_then(|rest| rest.split_once("; Type: "))
         {

@@ -80,7 +80,8 @@ impl Trial {
         process::run(&mut command, STEP_TIME).await?.success("initdb")?;
         carry_files(&old.data, &self.layout.data)?;
         let mut generator = Postgres::with_layout(self.layout.clone(), STEP_TIME);
-        (generator.role, generator.running.version) = (Role::Primary, self.version);
+        generator.role = Role::Primary;
+        generator.running.version = self.version;
         replace_file(&self.config_path(), &generator.server_file(directive, &directive.settings.parameters))?;
         let hba = config::hba_file(&self.layout, &BTreeSet::new(), &directive.settings.hba);
         replace_file(&config::hba_path(&self.layout), &hba)?;
@@ -160,7 +161,8 @@ pub(super) fn last_lines(path: &Path) -> String {
 /// Copies the configuration files, and files such as certificates that the configuration may name.
 fn carry_files(old: &Path, new: &Path) -> Result<(), Error> {
     for entry in fs::read_dir(old).map_err(Error::io("read", old))?.flatten() {
-        let (name, from) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let from = entry.path();
         let is_own = name == "PG_VERSION"
             || name.ends_with(".signal")
             || NOT_CARRIED.iter().any(|start| name.starts_with(start));

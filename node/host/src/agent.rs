@@ -123,12 +123,14 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let (view_sender, view) = watch::channel(GuardView::default());
     let (local_sender, local) = watch::channel(Arc::default());
     let keeper = session_keeper(&options, &guard, &state, &view, &submit);
-    let (reporter, watchdog) = (Reporter::default(), watch::Sender::new(WatchdogState::Off));
+    let reporter = Reporter::default();
+    let watchdog = watch::Sender::new(WatchdogState::Off);
     let (unclean_sender, unclean) = mpsc::channel(1);
     let paths = HostPaths::new(guard.clone(), &options);
     let (links, replica_reports, data_sizes) = replica::Links::new(&keeper, &options, &health_sender);
     let drainer = draining::Drainer::new(&options, guard.clone(), &state);
-    let (stop, parts) = (CancellationToken::new(), TaskTracker::new());
+    let stop = CancellationToken::new();
+    let parts = TaskTracker::new();
     let run = |part: BoxFuture<'static, ()>| drop(parts.spawn(stop.clone().run_until_cancelled_owned(part)));
     watch_runners(&options, &state, &local, &submit).into_iter().for_each(run);
     let reconciler = Reconciler {
@@ -213,7 +215,10 @@ fn session_keeper(
     view: &watch::Receiver<GuardView>,
     submit: &Arc<dyn Submit>,
 ) -> SessionKeeper {
-    let (guard, state, view, submit) = (guard.clone(), state.clone(), view.clone(), Arc::clone(submit));
+    let guard = guard.clone();
+    let state = state.clone();
+    let view = view.clone();
+    let submit = Arc::clone(submit);
     let lock = guard_lock::GuardLock::in_directory(&options.data_dir);
     SessionKeeper { node: options.node, guard, lock, state, view, submit }
 }

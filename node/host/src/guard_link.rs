@@ -191,7 +191,8 @@ impl Link {
             match self.connect().await {
                 Ok((connection, welcome)) => {
                     tracing::info!(guard = %welcome.program, boot = %welcome.guard_boot, "connected to the guard");
-                    (backoff, complained) = (BACKOFF_MIN, false);
+                    backoff = BACKOFF_MIN;
+                    complained = false;
                     self.version.store(welcome.version, Ordering::Relaxed);
                     let why = self.serve(connection, welcome).await;
                     tracing::warn!("the connection to the guard was closed: {why}");

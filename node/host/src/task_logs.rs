@@ -103,7 +103,8 @@ pub fn read_logs<P: FnOnce() -> Past + Send + 'static>(
     query: LogQuery,
     past: P,
 ) -> impl Stream<Item = io::Result<LogLine>> + Send + use<P> {
-    let (data_dir, follow) = (data_dir.to_owned(), query.follow.clone());
+    let data_dir = data_dir.to_owned();
+    let follow = query.follow.clone();
     let mut reader = Reader { data_dir, query, past: Some(Box::new(past)), tasks: BTreeMap::new() };
     stream(follow, move |to_the_end| reader.read(to_the_end))
 }
@@ -205,7 +206,8 @@ impl Reader {
             // A task that appears later is read from its beginning.
             None => self.open_new(|path| TaskLog::open(path, None))?,
         }
-        let (mut lines, mut has_more) = (Vec::new(), false);
+        let mut lines = Vec::new();
+        let mut has_more = false;
         let mut logs: Vec<_> = self.tasks.iter_mut().collect();
         // The tasks of an attempt are read one after the other, in the order of their first output.
         let is_in_order = self.query.attempt.is_some();
@@ -231,7 +233,8 @@ impl Reader {
     fn begin(&mut self, past: Box<dyn FnOnce() -> Past + Send>) -> io::Result<()> {
         self.open_new(|path| TaskLog::open(path, Some(0)))?;
         let past = past();
-        let (query, tasks) = (&self.query, &mut self.tasks);
+        let query = &self.query;
+        let tasks = &mut self.tasks;
         if query.follow.is_none() {
             tasks.retain(|(slot, task), _| {
                 past.includes(slot.index) || query.after.contains_key(&(slot.index, task.clone()))

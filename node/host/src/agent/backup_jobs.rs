@@ -30,13 +30,16 @@ pub(super) fn watch(
     mut local: watch::Receiver<Arc<Vec<LocalInstance>>>,
     submit: Arc<dyn Submit>,
 ) -> BoxFuture<'static, ()> {
-    let (cluster, node, name) = (options.cluster, options.node, options.node_name.clone());
+    let cluster = options.cluster;
+    let node = options.node;
+    let name = options.node_name.clone();
     let connector = Arc::clone(&options.guard);
     Box::pin(async move {
         let mut links = BTreeMap::new();
         while local.changed().await.is_ok() {
             let instances = Arc::clone(&local.borrow_and_update());
-            let (state, mut previous) = (Arc::clone(&state.borrow()), std::mem::take(&mut links));
+            let state = Arc::clone(&state.borrow());
+            let mut previous = std::mem::take(&mut links);
             for instance in instances.iter() {
                 let Some((id, pid, kind)) = running_job(&state, instance) else { continue };
                 let generation = instance.generation;

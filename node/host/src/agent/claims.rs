@@ -93,7 +93,8 @@ pub(super) fn watch(
 
 fn runners(state: &State, instances: &[LocalInstance]) -> Vec<Runner> {
     let of_instance = |instance: &LocalInstance| {
-        let (slot, generation) = (&instance.slot, instance.generation);
+        let slot = &instance.slot;
+        let generation = instance.generation;
         let placement = state.slots.get(slot)?.placement(generation)?;
         let tasks = &state.services.get(&slot.service)?.declaration_of(placement).tasks;
         let claims = tasks.iter().filter(|task| task.driver.as_claim().is_some());
@@ -128,7 +129,8 @@ fn unlisted(state: &State, node: NodeId) -> Vec<Problem> {
     let Some(node) = state.nodes.get(&node).filter(|node| node.role != Role::Witness) else {
         return Vec::new();
     };
-    let (name, mut problems) = (&node.name, Vec::new());
+    let name = &node.name;
+    let mut problems = Vec::new();
     for spec in state.services.values().filter(|service| service.wanted).map(|service| &service.spec) {
         let mut claims = spec.tasks.iter().filter_map(|task| task.driver.as_claim());
         if claims.any(|claim| !claim.hosts.is_empty() && !claim.hosts.contains_key(name))
@@ -148,7 +150,8 @@ fn unlisted(state: &State, node: NodeId) -> Vec<Problem> {
 
 /// Finds two Elastic IPs that a failover could point at the same private address of this node, which holds only one.
 fn shared_private_address(state: &State, node: &Node) -> Option<Problem> {
-    let (name, mut seen) = (&node.name, Vec::<(&ServiceSpec, Option<&String>)>::new());
+    let name = &node.name;
+    let mut seen = Vec::<(&ServiceSpec, Option<&String>)>::new();
     let is_apart = |one: &ServiceSpec, other: &ServiceSpec| one.placement.apart.contains(&other.name);
     for spec in state.services.values().filter(|service| service.wanted).map(|service| &*service.spec) {
         let claims = spec.tasks.iter().filter_map(|task| task.driver.as_claim());
@@ -193,10 +196,12 @@ impl Shared {
         let mut connection = Connection::open(&names, *pid).await?;
         loop {
             let report: Report = connection.receive().await?;
-            let (repairs, acknowledged) = (report.repairs, report.recorded);
+            let repairs = report.repairs;
+            let acknowledged = report.recorded;
             self.reports.send_if_modified(|all| all.insert(runner.clone(), report.clone()) != Some(report));
             if repairs > acknowledged.max(*recorded) {
-                let (slot, task) = (id.slot.clone(), id.task.clone());
+                let slot = id.slot.clone();
+                let task = id.task.clone();
                 let repair = ClaimRepair { node: self.node, slot, generation: *generation, task };
                 match self.submit.submit(Command::ClaimRepaired(repair)).await {
                     // Repairs that were made while no agent could record them become one event.

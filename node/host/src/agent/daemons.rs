@@ -136,7 +136,8 @@ impl AgentHandle {
     /// # Errors
     /// If the guard refuses or does not respond.
     pub async fn start_daemon(&self, command: &DaemonCommand) -> Result<(), GuardError> {
-        let (is_root, name) = (nix::unistd::geteuid().is_root(), command.daemon.name());
+        let is_root = nix::unistd::geteuid().is_root();
+        let name = command.daemon.name();
         if command.daemon == Daemon::Voter {
             // It raises its priority first, and then drops its privileges itself.
             return self.start_daemon_as(command, None, false).await;

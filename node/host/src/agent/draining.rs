@@ -157,7 +157,8 @@ impl Shared {
             self.routers.await_revision(revision).await;
         }
         let mut progress = Progress::Routed;
-        let (mut counter, mut reported) = (Counter::default(), None);
+        let mut counter = Counter::default();
+        let mut reported = None;
         while self.observations.send((slot.clone(), subject.generation, progress)).await.is_ok()
             && !subject.ports.is_empty()
         {

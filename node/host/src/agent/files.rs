@@ -134,10 +134,11 @@ impl Files {
 
     /// Runs one keeper for each running task that has files.
     async fn supervise(&self, store: &Arc<TaskFiles>, agent: AgentHandle) {
-        let (mut local, mut keepers) = (agent.local.clone(), BTreeMap::new());
+        let mut local = agent.local.clone();
+        let mut keepers = BTreeMap::new();
         loop {
-            let (instances, state) =
-                (Arc::clone(&local.borrow_and_update()), Arc::clone(&self.state.borrow()));
+            let instances = Arc::clone(&local.borrow_and_update());
+            let state = Arc::clone(&self.state.borrow());
             let mut previous = std::mem::take(&mut keepers);
             for (id, generation, _) in
                 instances.iter().flat_map(|instance| tasks_with_files(&state, instance))
@@ -216,7 +217,8 @@ impl AgentHandle {
         drop(tokio::time::timeout(LIST_WAIT, complete).await);
         let mut listed = Vec::new();
         for (id, generation, task) in tasks {
-            let (report, record) = (recent(&reports.borrow(), &id, generation), store.record(&id));
+            let report = recent(&reports.borrow(), &id, generation);
+            let record = store.record(&id);
             let installed = store.layout(&id, task.driver.as_container().is_some()).installed();
             listed.extend(task.files.iter().map(|file| {
                 let state = report.as_ref().and_then(|report| report.files.get(&file.path)).cloned();

@@ -61,7 +61,8 @@ fn write(path: &Path, kernel: &str, guard: BootId) -> io::Result<()> {
 }
 
 fn matches(path: &Path, kernel: &str, guard: BootId) -> io::Result<bool> {
-    let (file, mut found) = (File::open(path)?, String::new());
+    let file = File::open(path)?;
+    let mut found = String::new();
     (&file).take(MAX_RECORD_BYTES).read_to_string(&mut found)?;
     Ok(!kernel.is_empty() && found == record(&file, kernel, guard)?)
 }

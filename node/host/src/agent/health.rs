@@ -148,7 +148,8 @@ struct Watcher {
 impl Watcher {
     async fn run(self, mut is_suspended: watch::Receiver<bool>) {
         let mut tally = Tally::new(&self.spec, self.was_healthy, clock::monotonic());
-        let (mut due, mut overdue) = (None, OverdueRequests::default());
+        let mut due = None;
+        let mut overdue = OverdueRequests::default();
         let mut listeners = Listeners::new(clock::monotonic());
         loop {
             let checked = tokio::select! {

@@ -101,7 +101,8 @@ pub(super) type RequiredImages = BTreeMap<String, RequiredImage>;
 /// The images of all containers that may be placed on this node, including those of a version that a rollout falls back to.
 pub(super) fn required_images(state: &State, node: NodeId) -> RequiredImages {
     let Some(node) = state.nodes.get(&node) else { return BTreeMap::new() };
-    let (labels, session) = (node.all_labels(), state.session_of(node.id));
+    let labels = node.all_labels();
+    let session = state.session_of(node.id);
     let mut all = RequiredImages::new();
     for service in state.services.values() {
         let mut required = service.spec.placement.require.iter();
@@ -112,8 +113,9 @@ pub(super) fn required_images(state: &State, node: NodeId) -> RequiredImages {
             std::iter::once((service.current(), true)).chain(service.fallback().map(|old| (old, false)));
         for (version, is_current) in versions {
             for container in version.spec.containers() {
-                let (image, engine, declared) =
-                    (version.reference(container), container.engine, service.declared);
+                let image = version.reference(container);
+                let engine = container.engine;
+                let declared = service.declared;
                 // An earlier agent may already have reported the image.
                 let has_it = |session: &Session| {
                     session.looked >= declared && !session.missing.iter().any(|e| is_about(e, &image, engine))
@@ -193,7 +195,8 @@ struct Failure {
 impl Known {
     fn set(&mut self, image: Image) {
         let valid_for = if image == Image::There { LOOK_AGAIN } else { MISS_AGAIN };
-        (self.image, self.valid_until) = (image, Some(clock::monotonic() + valid_for));
+        self.image = image;
+        self.valid_until = Some(clock::monotonic() + valid_for);
     }
 
     fn fail(&mut self, why: String, declared: Revision) {
@@ -237,7 +240,8 @@ impl Images {
     /// Returns the images that are absent, or whose digests are not pinned yet. Starts a pull for those that can be pulled.
     pub async fn missing(&self, required_images: &RequiredImages) -> BTreeSet<HostPath> {
         self.with(|known| known.retain(|key, _| required_images.contains_key(key)));
-        let (mut missing, mut engines) = (BTreeSet::new(), Engines::default());
+        let mut missing = BTreeSet::new();
+        let mut engines = Engines::default();
         for (key, requirement) in required_images {
             let mut known = self.edit(key, |_| ());
             if !known.is_settled(requirement) {
@@ -292,13 +296,16 @@ impl Images {
             return set(Image::Missing(failure.why.clone()));
         }
         let known = set(Image::Fetched(0));
-        let (images, key, requirement) = (self.clone(), key.to_owned(), requirement.clone());
+        let images = self.clone();
+        let key = key.to_owned();
+        let requirement = requirement.clone();
         tokio::spawn(async move { images.fetch(engine, &key, &requirement, is_there).await });
         known
     }
 
     async fn fetch(self, engine: Engine, key: &str, requirement: &RequiredImage, was_there: bool) {
-        let (image, mut is_fresh) = (requirement.image.as_str(), false);
+        let image = requirement.image.as_str();
+        let mut is_fresh = false;
         let login = match (&self.logins, &requirement.login) {
             (Some(logins), Some(secret)) => logins.of_secret(secret, image).await,
             (Some(logins), None) if engine.kind == Kind::Docker => logins.find(image).await,
@@ -330,7 +337,9 @@ impl Images {
         }
         self.edit(key, |known| {
             known.set(Image::There);
-            (known.fetched_for, known.digest, known.failure) = (Some(requirement.declared), digest, None);
+            known.fetched_for = Some(requirement.declared);
+            known.digest = digest;
+            known.failure = None;
         });
         self.news.notify_one();
         if let (Some(pulled), Some(before)) = (&self.pulled, &before) {

@@ -186,7 +186,8 @@ impl Instance {
     /// Handles the loss of the connection to the guard.
     pub fn take_guard_lost(&mut self) {
         self.is_known = false;
-        (self.wake, self.restart_at) = (None, None);
+        self.wake = None;
+        self.restart_at = None;
     }
 
     /// Handles an event about one of the slot's tasks.
@@ -235,7 +236,8 @@ impl Instance {
             Verdict::Healthy => TaskEvent::Health(index, true),
             Verdict::NotYet(why) => TaskEvent::NotYet(index, life.not_yet(index, why)),
             Verdict::Unhealthy(why) => {
-                (life.tasks[index].unhealthy, life.tasks[index].unhealthy_since) = (Some(why), Some(now));
+                life.tasks[index].unhealthy = Some(why);
+                life.tasks[index].unhealthy_since = Some(now);
                 self.shortest_queue = None;
                 return;
             }

@@ -188,7 +188,8 @@ async fn report_needs(
     mut state: watch::Receiver<Arc<State>>,
     submit: &dyn Submit,
 ) {
-    let (mut wanted, mut throttle) = (Wanted::default(), ReportThrottle::default());
+    let mut wanted = Wanted::default();
+    let mut throttle = ReportThrottle::default();
     let mut look_at = clock::monotonic();
     loop {
         if wanted.follow(&state.borrow_and_update(), node) {
@@ -266,7 +267,8 @@ impl Wanted {
     /// The paths to report as unusable, and the newest declaration for which the check is complete. While a check that has
     /// timed out is retried, the cluster keeps its previous knowledge, and updates wait for the result.
     fn report_of(&self, findings: Findings) -> (BTreeSet<HostPath>, Revision) {
-        let (mut missing, mut looked) = (findings.missing, self.declared);
+        let mut missing = findings.missing;
+        let mut looked = self.declared;
         for (path, age) in findings.timed_out {
             if age < UNUSABLE_AFTER {
                 missing.extend(self.missing.iter().filter(|known| known.concerns(&path)).cloned());
@@ -292,7 +294,8 @@ impl Wanted {
         let previous = state.services.values().filter_map(|service| service.fallback());
         let all = all.chain(previous.flat_map(|version| version.spec.needs()));
         let needs: BTreeSet<HostPath> = all.map(Cow::into_owned).filter(is_path).collect();
-        let (images, vips) = (images::required_images(state, node), vips::declared(state));
+        let images = images::required_images(state, node);
+        let vips = vips::declared(state);
         // Older agents do not record which spec was probed.
         let declared = services().filter(|_| state.has_features(features::LEVEL_5_HOST_PROBES));
         let declared = declared.map(|service| service.declared).max().unwrap_or_default();
@@ -307,7 +310,10 @@ impl Wanted {
             || self.vips != vips
             || self.session != session
             || declared > self.looked;
-        (self.needs, self.images, self.session, self.declared) = (needs, images, session, declared);
+        self.needs = needs;
+        self.images = images;
+        self.session = session;
+        self.declared = declared;
         self.vips = vips;
         is_news
     }

@@ -279,7 +279,9 @@ impl Reconciler {
     }
 
     fn begin(&mut self, slot: SlotId, generation: Generation, step: Step) {
-        let (driver, guard, paths) = (Arc::clone(&self.driver), self.guard.clone(), self.paths.clone());
+        let driver = Arc::clone(&self.driver);
+        let guard = self.guard.clone();
+        let paths = self.paths.clone();
         if matches!(step, Step::RevokeAttempt) {
             prune_logs(&self.data_dir, &slot);
         }
@@ -318,7 +320,8 @@ async fn perform(
             if let Err(error) = paths.check(&order).await {
                 return StepResult::Start(task, Err(DriverError::NoPath(error)));
             }
-            let (session, is_database) = (order.session, order.spec.is_replicated());
+            let session = order.session;
+            let is_database = order.spec.is_replicated();
             let result = driver.start(*order).await;
             if is_database && result.is_ok() {
                 // A new run is a standby, which outlives the lease. No directive reaches it before this step has finished.
@@ -349,7 +352,8 @@ async fn perform(
         Step::Revoke => {
             let result = guard.order(Request::Revoke { slot: slot.clone(), generation }, REVOKE_TIME).await;
             if result.is_ok() {
-                let (guard, slot) = (guard.clone(), slot.clone());
+                let guard = guard.clone();
+                let slot = slot.clone();
                 // This is only housekeeping: the guard drops the reports of tasks that have exited.
                 tokio::spawn(
                     async move { guard.order(Request::ForgetSlot { slot }, FORGET_TIME).await.ok() },
@@ -373,7 +377,8 @@ async fn perform(
 
 /// Deletes the logs of a job's old attempts. Nothing waits for the disk.
 fn prune_logs(data_dir: &Path, slot: &SlotId) {
-    let (directory, slot) = (task_logs::log_dir(data_dir, slot), slot.clone());
+    let directory = task_logs::log_dir(data_dir, slot);
+    let slot = slot.clone();
     tokio::spawn(async move {
         if let Ok(Err(error)) =
             muster_base::blocking::run(move || task_logs::attempts::prune(&directory)).await

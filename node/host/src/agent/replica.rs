@@ -148,7 +148,8 @@ struct Link {
 
 impl Link {
     async fn run(mut self) {
-        let (cluster, node) = (self.shared.cluster, self.shared.node_name.as_str());
+        let cluster = self.shared.cluster;
+        let node = self.shared.node_name.as_str();
         let names = Socket::Replica.candidates(cluster, node, &self.runner.id, self.runner.generation);
         let mut pause = CONNECT_PAUSES.first;
         loop {
@@ -182,14 +183,17 @@ impl Link {
 
     /// Runs until the connection fails.
     async fn exchange(&mut self, mut connection: Connection) -> io::Result<io::Error> {
-        let (mut reports, mut sent) = (Reports::new(clock::monotonic()), None::<Directive>);
+        let mut reports = Reports::new(clock::monotonic());
+        let mut sent = None::<Directive>;
         let mut recording: Fuse<BoxFuture<'static, ()>> = Fuse::terminated();
-        let (mut passwords, mut access) = (PasswordFetcher::new(), AccessFetcher::new());
-        let (mut probes, findings) =
-            (Recorder::new(&self.shared.probes), self.shared.findings.recorder(&self.runner));
+        let mut passwords = PasswordFetcher::new();
+        let mut access = AccessFetcher::new();
+        let mut probes = Recorder::new(&self.shared.probes);
+        let findings = self.shared.findings.recorder(&self.runner);
         let deferred_until = clock::monotonic() + DEFER_TIME;
         loop {
-            let (state, now) = (Arc::clone(&self.shared.state.borrow_and_update()), clock::monotonic());
+            let state = Arc::clone(&self.shared.state.borrow_and_update());
+            let now = clock::monotonic();
             let mut wake = reports.wake(now).unwrap_or(self.silence.deadline());
             if let Some(report) = reports.take_for_host(now) {
                 self.shared.reports.send((self.runner.clone(), report)).await.map_err(io::Error::other)?;
@@ -268,8 +272,9 @@ impl Link {
 
     /// Submits a report, and waits until this node's state shows the result.
     fn record(&self, report: Report) -> BoxFuture<'static, ()> {
-        let (slot, submit, mut state) =
-            (&self.runner.id.slot, Arc::clone(&self.shared.submit), self.shared.state.clone());
+        let slot = &self.runner.id.slot;
+        let submit = Arc::clone(&self.shared.submit);
+        let mut state = self.shared.state.clone();
         let command = PromotionCommand::Report {
             node: self.shared.node,
             member: slot.index,

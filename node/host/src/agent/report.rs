@@ -58,7 +58,8 @@ impl Report {
             Self::PrimaryExited(instance, _) => return tracing::info!(%instance, "the primary has exited"),
         };
         let is_fault = matches!(state, InstanceState::Failed | InstanceState::Unhealthy);
-        let (generation, state) = (generation.0, state.as_str());
+        let generation = generation.0;
+        let state = state.as_str();
         if is_fault {
             tracing::warn!(%instance, generation, state, reason, "the state of an instance has changed");
         } else {

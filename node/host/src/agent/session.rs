@@ -165,7 +165,8 @@ pub(super) struct SessionKeeper {
 impl SessionKeeper {
     /// Runs until the sender of the state or of the view is dropped.
     pub(super) async fn run(mut self) {
-        let (mut backoff, mut patience) = (BACKOFF_MIN, CATCH_UP_TIME);
+        let mut backoff = BACKOFF_MIN;
+        let mut patience = CATCH_UP_TIME;
         let mut granted: Option<(BootId, SessionId)> = None;
         let mut session_backoff = SessionBackoff::default();
         loop {

@@ -113,8 +113,10 @@ impl AgentHandle {
 /// Publishes observations, and runs a task for each service that has or had a copy here.
 async fn observe(host: &Arc<Host>) {
     let Some(identity) = host.await_identity().await else { return };
-    let (mut state, views) = (host.state.clone(), watch::Sender::<Option<Arc<View>>>::default());
-    let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<ServiceName, AbortHandle>::new());
+    let mut state = host.state.clone();
+    let views = watch::Sender::<Option<Arc<View>>>::default();
+    let mut tasks = JoinSet::new();
+    let mut running = BTreeMap::<ServiceName, AbortHandle>::new();
     loop {
         let current = Arc::clone(&state.borrow_and_update());
         match View::take(current, &host.settings, identity.endpoint).await {
@@ -130,7 +132,8 @@ async fn observe(host: &Arc<Host>) {
                 views.send_replace(Some(Arc::clone(&view)));
                 for service in view.services() {
                     running.entry(service.clone()).or_insert_with(|| {
-                        let (host, identity) = (Arc::clone(host), Arc::clone(&identity));
+                        let host = Arc::clone(host);
+                        let identity = Arc::clone(&identity);
                         tasks.spawn(copy::keep(host, identity, service.clone(), views.subscribe()))
                     });
                 }
@@ -174,7 +177,8 @@ impl Host {
         limit: Duration,
         request: &(impl Serialize + Sync),
     ) -> Result<T, String> {
-        let (guard, run_dir) = (&self.agent.guard, &self.run_dir);
+        let guard = &self.agent.guard;
+        let run_dir = &self.run_dir;
         let program =
             OneShot { guard, run_dir, subcommand, kind: "volume", subject, among_mounts: None, limit };
         let answer = program
@@ -186,7 +190,8 @@ impl Host {
 
     /// V6: kills the tasks of a service whose writes are suspended and must not complete.
     async fn kill_instance(&self, service: &ServiceName) {
-        let (guard, slot) = (&self.agent.guard, SlotId { service: service.clone(), index: 0 });
+        let guard = &self.agent.guard;
+        let slot = SlotId { service: service.clone(), index: 0 };
         let Ok(guard::Reply::Tasks(mut tasks)) = guard.call(Request::ListTasks, ORDER_TIME).await else {
             return;
         };

@@ -46,7 +46,8 @@ pub(super) fn work(
         Some((variable.clone(), order.spec.formatted(variable, secrets.get(name)?.as_str())))
     };
     let network_mode = NetworkMode::of(&order.service, &order.id.task);
-    let (instance, task) = (order.id.slot.to_string(), order.id.to_string());
+    let instance = order.id.slot.to_string();
+    let task = order.id.to_string();
     // Later containers depend on this one's network, and are removed first.
     let leftovers = if network_mode == NetworkMode::Host {
         format!("{NETWORK_LABEL}={instance}")

@@ -95,7 +95,8 @@ impl ExecSession {
         terminal: Option<Terminal>,
     ) -> Result<Self, CallError> {
         let door = OneShotSocket::open(run_dir)?;
-        let (program, socket) = (guard.program().display().to_string(), door.path.display().to_string());
+        let program = guard.program().display().to_string();
+        let socket = door.path.display().to_string();
         let runner = [program, session::SUBCOMMAND.to_owned(), socket, "--".to_owned()];
         let mut started =
             Self::start(guard, run_dir, id, runner.into_iter().chain(argv).collect(), terminal).await?;
@@ -113,8 +114,9 @@ impl ExecSession {
     }
 
     fn with_pipes(watcher: Watcher) -> io::Result<Self> {
-        let ((stdin, its_stdin), (its_stdout, stdout), (its_stderr, stderr)) =
-            (pipe::pipe()?, pipe::pipe()?, pipe::pipe()?);
+        let (stdin, its_stdin) = pipe::pipe()?;
+        let (its_stdout, stdout) = pipe::pipe()?;
+        let (its_stderr, stderr) = pipe::pipe()?;
         send(
             &watcher.socket,
             &[its_stdin.into_blocking_fd()?, its_stdout.into_blocking_fd()?, its_stderr.into_blocking_fd()?],
@@ -147,7 +149,8 @@ impl ExecSession {
 }
 
 async fn last_line(mut from: pipe::Receiver) -> Option<String> {
-    let (mut kept, mut chunk) = (Vec::new(), [0; READ_BYTES]);
+    let mut kept = Vec::new();
+    let mut chunk = [0; READ_BYTES];
     while let Ok(count @ 1..) = from.read(&mut chunk).await {
         kept.extend_from_slice(chunk.get(..count).unwrap_or_default());
         let too_many = kept.len().saturating_sub(READ_BYTES);

@@ -58,7 +58,8 @@ pub(crate) struct Change<'a> {
 impl TaskFiles {
     /// Reads the records that earlier agents left.
     pub fn new(node: NodeId, state: watch::Receiver<Arc<State>>, run_dir: &Path, data_dir: &Path) -> Self {
-        let (records, locked) = (Records::load(run_dir, data_dir), watch::Sender::default());
+        let records = Records::load(run_dir, data_dir);
+        let locked = watch::Sender::default();
         Self { node, state, run_dir: run_dir.to_owned(), records, locked }
     }
 
@@ -147,7 +148,8 @@ impl Lock<'_> {
         change: &Change<'_>,
         action: Action,
     ) -> Result<(), FileError> {
-        let (order, records) = (change.order, &self.files.records);
+        let order = change.order;
+        let records = &self.files.records;
         let mut job = self.job(driver, change, action)?;
         let before = records.get(&order.id);
         let mut record = before.clone().unwrap_or_else(|| Record::new(&order.id, order.generation));
@@ -171,7 +173,8 @@ impl Lock<'_> {
 
     /// Records that the task uses the files of a change.
     pub async fn commit(&self, change: &Change<'_>) -> Result<(), FileError> {
-        let (order, records) = (change.order, &self.files.records);
+        let order = change.order;
+        let records = &self.files.records;
         let mut record = Record::new(&order.id, order.generation);
         let mut before = records.get(&order.id).map(|record| record.files).unwrap_or_default();
         record.is_container = order.spec.driver.as_container().is_some();
@@ -193,7 +196,8 @@ impl Lock<'_> {
 
     /// Removes the directory of a task that has ended, and its files with secrets elsewhere on the host.
     pub async fn remove(&self, driver: &UnderGuard, record: &Record) -> Result<(), FileError> {
-        let (id, records) = (record.id(), &self.files.records);
+        let id = record.id();
+        let records = &self.files.records;
         let job = removal_job(self.files.layout(&id, record.is_container), records.removable(record));
         job::write(driver, &self.files.run_dir, &id, None, job).await?;
         Ok(records.remove(&id).await?)
@@ -230,7 +234,9 @@ impl Lock<'_> {
 
 /// The job that removes a task's directory and these files elsewhere on the host.
 fn removal_job(layout: Layout, obsolete: Vec<String>) -> Job {
-    let (account, files, validations) = (Account::default(), Vec::new(), Vec::new());
+    let account = Account::default();
+    let files = Vec::new();
+    let validations = Vec::new();
     Job { layout, action: Action::Remove, account, files, validations, obsolete }
 }
 

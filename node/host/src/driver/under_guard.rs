@@ -113,7 +113,8 @@ impl UnderGuard {
     }
 
     async fn start_task(&self, order: StartOrder) -> Result<(), DriverError> {
-        let (task, node) = (order.id.task.clone(), order.node.clone());
+        let task = order.id.task.clone();
+        let node = order.node.clone();
         let cannot = |cause| DriverError::Cannot(StartProblem { task: task.clone(), cause });
         if !self.supports_version(needed_version(&order.spec)).await {
             return Err(cannot(Cause::GuardTooOld { node }));
@@ -333,7 +334,8 @@ impl Driver for UnderGuard {
                 let links = lease.links.iter().filter(|link| is_selected(link));
                 links.map(|link| link.voter).collect::<std::collections::BTreeSet<_>>().len()
             };
-            let (all, answering) = (voters(|_| true), voters(|link| link.silent_ms < SILENT_VOTER_MS));
+            let all = voters(|_| true);
+            let answering = voters(|link| link.silent_ms < SILENT_VOTER_MS);
             (all > 0 && answering * 2 <= all).then(|| Duration::from_millis(lease.remaining_ms))
         }
         .boxed()

@@ -39,7 +39,8 @@ impl Reader {
             // The last lines of this service may be anywhere.
             (log, None) => log.insert(TaskLog::open(path.clone(), None)?),
         };
-        let (prefix, task) = (format!("{}:", query.service), TaskName::new("access").expect("a valid name"));
+        let prefix = format!("{}:", query.service);
+        let task = TaskName::new("access").expect("a valid name");
         let has_more = log.read(to_the_end, |line, end| {
             let (time_ms, line) = time::split(line);
             if line.starts_with(prefix.as_bytes()) && time_ms.is_none_or(|time_ms| time_ms >= query.since_ms)

@@ -77,7 +77,8 @@ pub fn prune(directory: &Path) -> io::Result<()> {
     });
     let Some(last) = newest_to_delete else { return Ok(()) };
     // The files are deleted even if the disk is too full for the marker.
-    let (marker, text) = (directory.join(DELETED), last.0.to_string());
+    let marker = directory.join(DELETED);
+    let text = last.0.to_string();
     let draft = marker.with_extension("new");
     let marked = atomic_file::replace(&marker, &draft, text.as_bytes(), Readers::Umask, Durability::None);
     for file in attempts.range(..=last).flat_map(|(_, files)| files) {

@@ -22,7 +22,8 @@ const MARK: &str = "removed";
 pub async fn tidy(data_dir: PathBuf, states: watch::Receiver<Arc<State>>) {
     let logs = data_dir.join("logs");
     loop {
-        let (logs, state) = (logs.clone(), Arc::clone(&states.borrow()));
+        let logs = logs.clone();
+        let state = Arc::clone(&states.borrow());
         // A node that has just joined knows of no service yet.
         if state.cluster.is_some() {
             let now_ms = clock::wall_now().0;

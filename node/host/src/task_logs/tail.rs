@@ -34,7 +34,8 @@ fn start_of_last(file: &mut File, lines: usize) -> io::Result<Found> {
     if lines == 0 {
         return Ok(Found::At(length));
     }
-    let (mut end, mut ends_seen) = (length, 0);
+    let mut end = length;
+    let mut ends_seen = 0;
     while end > 0 {
         let begin = end.saturating_sub(BLOCK_BYTES);
         let mut block = Vec::new();

@@ -53,8 +53,10 @@ impl Opened {
         let Some(mut file) = open_if_there(path)? else { return Ok(None) };
         file.seek(SeekFrom::Start(offset))?;
         let metadata = file.metadata()?;
-        let (number, born) = (number_of(&metadata), metadata.created().ok());
-        let (begin, attempt) = (i64::try_from(offset).unwrap_or(i64::MAX), attempts::attempt_of(path));
+        let number = number_of(&metadata);
+        let born = metadata.created().ok();
+        let begin = i64::try_from(offset).unwrap_or(i64::MAX);
+        let attempt = attempts::attempt_of(path);
         Ok(Some(Self { file, number, born, begin, attempt }))
     }
 
@@ -98,7 +100,8 @@ impl TaskLog {
 
     /// Reads nothing from now on.
     pub fn skip(&mut self) {
-        (self.current, self.is_skipped) = (None, true);
+        self.current = None;
+        self.is_skipped = true;
     }
 
     /// The creation time of the first file that was read, if the file system records it.

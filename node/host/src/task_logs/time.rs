@@ -22,7 +22,9 @@ fn milliseconds(time: &[u8; FORM.len()]) -> u64 {
         let digits = time.iter().skip(from).take(digits);
         digits.fold(0, |number, digit| number * 10 + u64::from(digit.saturating_sub(b'0')))
     };
-    let (year, month, day) = (number(0, 4), number(5, 2), number(8, 2));
+    let year = number(0, 4);
+    let month = number(5, 2);
+    let day = number(8, 2);
     let seconds = (number(11, 2) * 60 + number(14, 2)) * 60 + number(17, 2);
     days_until(year, month, day) * DAY_MS + seconds * 1000 + number(20, 3)
 }

@@ -133,7 +133,8 @@ impl Keeper {
 
     /// Runs until it is aborted or the agent stops.
     pub async fn run(mut self) {
-        let (mut states, mut local) = (self.files.state.clone(), self.agent.local.clone());
+        let mut states = self.files.state.clone();
+        let mut local = self.agent.local.clone();
         let mut requests = self.files.reports.requests.subscribe();
         let mut last: Option<(Wanted, Vec<FileState>)> = None;
         loop {
@@ -207,7 +208,8 @@ impl Keeper {
         let placement = state.slots.get(&self.id.slot)?.placement(self.generation)?;
         let task = current_task(state, &self.id, self.generation)?;
         // Validation commands get the task's own secrets too.
-        let (files, names) = (&task.files, task.secrets().into_iter());
+        let files = &task.files;
+        let names = task.secrets().into_iter();
         Some(Wanted {
             files: files.clone(),
             inputs: self.store.inputs(state, &self.id, task.driver.as_container().is_some(), files),
@@ -227,7 +229,8 @@ impl Keeper {
         }
         self.secrets.refresh(&self.files.driver, &order, &wanted.secrets).await;
         self.due = self.secrets.due;
-        let (host, inputs) = ((&*self.store, &self.files.driver), wanted.inputs.clone());
+        let host = (&*self.store, &self.files.driver);
+        let inputs = wanted.inputs.clone();
         let rendered =
             match self.renderer.render(host, &self.id, &wanted.files, inputs, &self.secrets.values).await {
                 Ok(rendered) => rendered,
@@ -241,7 +244,9 @@ impl Keeper {
         }
         let record = self.store.record(&self.id).filter(|record| record.generation == self.generation);
         let mut round = Round { wanted, order: &order, changed: Vec::new(), states: Vec::new() };
-        let (mut replaced, mut restarted, mut is_complete) = (Vec::new(), Vec::new(), true);
+        let mut replaced = Vec::new();
+        let mut restarted = Vec::new();
+        let mut is_complete = true;
         for (index, (file, rendered)) in wanted.files.iter().zip(rendered).enumerate() {
             let used = record.as_ref().and_then(|record| record.files.get(&file.path)?.digest.as_ref());
             let blocked_state =
@@ -312,7 +317,8 @@ impl Keeper {
         lock.write(&self.files.driver, &change, Action::Update).await?;
         for signal in reloads {
             check_process()?;
-            let (id, driver) = (self.id.clone(), &round.order.spec.driver);
+            let id = self.id.clone();
+            let driver = &round.order.spec.driver;
             let reloaded = match (signal, driver.reload()) {
                 (Some(signal), _) => self.agent.reload(id, Reload::Signal(signal)).await,
                 (None, _) if matches!(driver, Driver::Unit(_) | Driver::Ocf(_)) => self
@@ -339,10 +345,12 @@ impl Keeper {
     /// Asks for a rolling update once the new content of these files is stable and valid.
     async fn restart(&mut self, round: &mut Round<'_>, indexes: &[usize]) {
         if indexes.is_empty() || round.wanted.is_ending {
-            (self.difference, self.rejections.restart) = (None, None);
+            self.difference = None;
+            self.rejections.restart = None;
             return round.set_pending(indexes, "the instance is waiting to be replaced");
         }
-        let (now, digests) = (clock::monotonic(), round.digests(indexes));
+        let now = clock::monotonic();
+        let digests = round.digests(indexes);
         let since = self.difference.as_ref().map_or(now, |difference| difference.since);
         let known = self.difference.take().filter(|difference| difference.digests == digests);
         let restart_at =
@@ -403,7 +411,8 @@ impl Keeper {
         indexes: &[usize],
         result: Result<(), FileError>,
     ) -> bool {
-        let (now, digests) = (clock::monotonic(), round.key(indexes));
+        let now = clock::monotonic();
+        let digests = round.key(indexes);
         let previous = self.rejections.of(kind).take().filter(|rejection| rejection.digests == digests);
         match result {
             Ok(()) => return true,

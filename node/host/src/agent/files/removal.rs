@@ -21,7 +21,8 @@ pub(super) async fn run(files: &Files, store: &TaskFiles) {
     let mut states = files.state.clone();
     loop {
         let state = Arc::clone(&states.borrow_and_update());
-        let (mut problems, mut is_unfinished) = (Vec::new(), false);
+        let mut problems = Vec::new();
+        let mut is_unfinished = false;
         for (id, generation) in store.tasks().into_iter().filter(|(id, at)| has_ended(&state, id, *at)) {
             let result = remove(files, store, &id, generation).await;
             is_unfinished |= result != Ok(true);

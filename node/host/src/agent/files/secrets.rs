@@ -38,8 +38,8 @@ pub(super) struct Secrets {
 impl Secrets {
     /// Fetches the values if they have changed or are due.
     pub async fn refresh(&mut self, driver: &UnderGuard, order: &StartOrder, wanted: &Revisions) {
-        let (is_changed, is_due) =
-            (self.fetched != *wanted, self.due.is_some_and(|due| due <= clock::monotonic()));
+        let is_changed = self.fetched != *wanted;
+        let is_due = self.due.is_some_and(|due| due <= clock::monotonic());
         if !is_due && (!is_changed || self.failure.is_some()) {
             return;
         }
@@ -47,7 +47,8 @@ impl Secrets {
             Ok(values) => {
                 self.values.retain(|name, _| wanted.contains_key(name));
                 self.values.extend(values);
-                (self.fetched, self.failure) = (wanted.clone(), None);
+                self.fetched = wanted.clone();
+                self.failure = None;
                 if is_changed { CONFIRM_AFTER } else { REFRESH_AFTER }
             }
             Err(error) if is_changed => {

@@ -77,7 +77,8 @@ pub(super) async fn probe(
         }
         Check::Path(path) => {
             let url = format!("http://{}{path}", target.address?);
-            let (requested, visitor) = (url.clone(), target.visitor.clone());
+            let requested = url.clone();
+            let visitor = target.visitor.clone();
             let request = async move { http::visit(&requested, visitor.as_ref()).await };
             let result = overdue.run(request, spec.timeout).await;
             Some(result.map_err(|failure| failure.of_check(&format!("GET {}", without_secrets(&url)))))

@@ -69,7 +69,8 @@ impl Progress {
     /// finished.
     pub fn percent(&self) -> u64 {
         let sum = |part: fn(&(u64, u64)) -> u64| self.layers.values().map(part).fold(0, u64::saturating_add);
-        let (come, all) = (sum(|layer| layer.0), sum(|layer| layer.1));
+        let come = sum(|layer| layer.0);
+        let all = sum(|layer| layer.1);
         let percent = come.saturating_mul(100).checked_div(all).unwrap_or_default();
         (percent / STEP * STEP).min(100 - STEP)
     }

@@ -58,7 +58,8 @@ pub(super) async fn pull(
     let explain = |error: String| short_reason(&login.explain(engine.kind, name, &error));
     let opened = engine.open_as(question, login.credentials()).await;
     let mut stream = opened.map_err(|error| explain(error.to_string()))?;
-    let (mut progress, mut reported) = (Progress::default(), 0);
+    let mut progress = Progress::default();
+    let mut reported = 0;
     loop {
         let limit = if progress.is_downloaded() { UNPACK_SILENCE } else { FETCH_SILENCE };
         let silent = |_| format!("the pull made no progress for {} s", limit.as_secs());

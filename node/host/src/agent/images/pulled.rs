@@ -77,7 +77,8 @@ impl Pulled {
         let before = records.clone();
         change(records);
         if *records != before {
-            let (path, text) = (self.path.clone(), serde_json::to_vec(&*records).unwrap_or_default());
+            let path = self.path.clone();
+            let text = serde_json::to_vec(&*records).unwrap_or_default();
             let write = move || {
                 atomic_file::replace(
                     &path,

@@ -92,10 +92,12 @@ impl Instance {
             attempt.start_failure.clone().or((is_complete || placed.is_revoked).then_some(Verdict::Closed));
         let is_untold = verdict.is_some() && matches!(&known, Some(Ok(record)) if record.verdict.is_none());
         let Some(known) = known.filter(|_| attempt.is_current && !is_due && !is_untold) else {
-            (attempt.is_current, attempt.read_at) = (true, None);
+            attempt.is_current = true;
+            attempt.read_at = None;
             let timeout = life.spec.job.as_ref().and_then(|job| job.timeout);
             let timeout_ms = timeout.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-            let (slot, generation) = (self.slot.clone(), life.generation);
+            let slot = self.slot.clone();
+            let generation = life.generation;
             return self.begin(Step::Attempt(AttemptOrder { slot, generation, timeout_ms, verdict }));
         };
         match known {

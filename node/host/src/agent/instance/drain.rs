@@ -181,7 +181,8 @@ impl Instance {
     /// may be stopped. The life cycle takes no step meanwhile, so a task that exits is not restarted.
     pub(super) fn drain(&mut self, now: Instant, view: &GuardView) -> Option<Instant> {
         let planned = self.planned_stop(view);
-        let (limits, waits) = (planned.map(limits).unwrap_or_default(), planned.is_some_and(awaits_routing));
+        let limits = planned.map(limits).unwrap_or_default();
+        let waits = planned.is_some_and(awaits_routing);
         let has_addresses = planned
             .is_some_and(|placed| !front_addresses(placed).is_empty() || !relayed_vips(placed).is_empty());
         let is_ready = self.was_ready();
@@ -192,7 +193,8 @@ impl Instance {
         {
             life.drain = Drain::Waiting(Wait::new(now, self.wanted.revoked_for));
             if !limits.is_empty() {
-                let (restarts, message) = (life.cycle.restart_count(), Some(DRAINING.to_owned()));
+                let restarts = life.cycle.restart_count();
+                let message = Some(DRAINING.to_owned());
                 self.seen = Some(Seen { state: InstanceState::Stopping, restarts, message });
             }
         }

@@ -237,8 +237,12 @@ impl Life {
         let failure = self.cycle.failure_of(task).map(|message| self.detailed(message.to_owned()));
         self.restarted_for = failure.or(self.restarted_for.take());
         let known = &mut self.tasks[task];
-        (known.run, known.pid, known.unhealthy, known.how) = (known.run + 1, None, None, None);
-        (known.begun, known.out_of_memory) = (Some(now), false);
+        known.run += 1;
+        known.pid = None;
+        known.unhealthy = None;
+        known.how = None;
+        known.begun = Some(now);
+        known.out_of_memory = false;
         self.on(TaskEvent::Starting(task), now);
     }
 
@@ -285,7 +289,9 @@ impl Life {
         let in_background = left.filter(|left| self.is_in_background(task, left, now));
         let known = &mut self.tasks[task];
         known.ended_at_ns = Some(at_boottime_ns);
-        (known.pid, known.killed, known.how) = (None, killed, Some(how));
+        known.pid = None;
+        known.killed = killed;
+        known.how = Some(how);
         let in_background = in_background.map(|left| {
             format!(
                 "it forked into the background, and its remaining processes ({left}) were killed: a task \
@@ -297,7 +303,8 @@ impl Life {
             ExitHow::Signal(_) => None,
         });
         let known = &mut self.tasks[task];
-        (known.unexplained, known.explained) = (why.clone().filter(|why| reason::is_in_log(why)), None);
+        known.unexplained = why.clone().filter(|why| reason::is_in_log(why));
+        known.explained = None;
         let exit = why.map_or_else(|| exit_of(how), Exit::NotStarted);
         self.on(TaskEvent::Exited(task, exit), now);
     }
@@ -305,7 +312,9 @@ impl Life {
     /// Records that the guard killed a task for lack of a lease (R29). It has neither failed nor completed, so it runs again.
     pub fn lapsed(&mut self, task: usize, at_boottime_ns: u64, now: Instant) {
         let known = &mut self.tasks[task];
-        (known.ended_at_ns, known.killed, known.how) = (Some(at_boottime_ns), None, None);
+        known.ended_at_ns = Some(at_boottime_ns);
+        known.killed = None;
+        known.how = None;
         self.cancel(task, now);
     }
 
@@ -360,8 +369,10 @@ impl Life {
             (state, self.tasks[index].clone())
         };
         let (states, tasks) = spec.tasks.iter().map(learnt).unzip();
-        (self.cycle, self.tasks) = (Cycle::adopted(states, restarts), tasks);
-        (self.spec, self.is_leftover) = (Arc::clone(spec), false);
+        self.cycle = Cycle::adopted(states, restarts);
+        self.tasks = tasks;
+        self.spec = Arc::clone(spec);
+        self.is_leftover = false;
         for (index, (task, known)) in spec.tasks.iter().zip(&self.tasks).enumerate() {
             if let Some(how) = may_be_over(task, known) {
                 self.cycle.on(TaskEvent::Exited(index, exit_of(how)), spec, Duration::ZERO);

@@ -43,7 +43,8 @@ impl Instance {
 
     /// The session of the primary, if this run is the primary and clients may be sent to it (P9).
     pub(super) fn open_primary(&self) -> Option<SessionId> {
-        let (placed, report) = (self.placed_now()?, self.replica_report()?);
+        let placed = self.placed_now()?;
+        let report = self.replica_report()?;
         let primary = placed.primary.filter(|primary| primary.is_open && primary.run == report.run)?;
         (report.activity == Activity::Primary && !placed.is_revoked).then_some(primary.session)
     }
@@ -65,7 +66,8 @@ impl Instance {
 
     /// P3: reports once that the run which was elected has exited, with every task of the primary.
     pub fn primary_exit(&mut self, node: NodeId, view: &GuardView) -> Option<Command> {
-        let (life, primary) = (self.life.as_ref()?, self.placed_now()?.primary?);
+        let life = self.life.as_ref()?;
+        let primary = self.placed_now()?.primary?;
         if !self.is_known
             || view.session != Some(primary.session)
             || self.reported_exit == Some(primary.timeline)

@@ -68,7 +68,8 @@ pub(in crate::agent) enum StepResult {
 impl Instance {
     /// Returns the next step, if one is due. The caller runs it and passes the result back.
     pub fn next(&mut self, now: Instant, view: &GuardView, node: &NodeName) -> Next {
-        (self.wake, self.restart_at) = (None, None);
+        self.wake = None;
+        self.restart_at = None;
         self.follow_suspension(view, now);
         if self.is_busy || !self.is_known || self.is_suspended() {
             return Next::Wait;
@@ -230,7 +231,8 @@ impl Instance {
 
     /// Handles the result of a step.
     pub fn take_result(&mut self, generation: Generation, result: StepResult, now: Instant) {
-        (self.is_busy, self.is_starting_database) = (false, false);
+        self.is_busy = false;
+        self.is_starting_database = false;
         let is_attempt = self.is_attempt();
         let Some(life) = self.life.as_mut().filter(|life| life.generation == generation) else { return };
         if matches!(result, StepResult::Start(..)) {

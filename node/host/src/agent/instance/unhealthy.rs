@@ -67,7 +67,8 @@ impl Instance {
             life.on(TaskEvent::Health(task, false), now);
             // The life cycle stops the task before it reports. The instance must not appear healthy in between.
             if let Some(seen) = &mut self.seen {
-                (seen.state, seen.message) = (InstanceState::Unhealthy, Some(message));
+                seen.state = InstanceState::Unhealthy;
+                seen.message = Some(message);
                 life.on(TaskEvent::Reported(seen.clone()), now);
             }
         }
@@ -75,7 +76,8 @@ impl Instance {
 
     /// The time at which an unhealthy task is restarted; `None` while the cluster is paused.
     pub(super) fn restart_time(&self, life: &Life, task: usize) -> Option<Instant> {
-        let (spec, since) = (&life.spec.tasks[task], life.tasks[task].unhealthy_since?);
+        let spec = &life.spec.tasks[task];
+        let since = life.tasks[task].unhealthy_since?;
         // A task that is never restarted is only reported in any case.
         if spec.restart == Restart::Never {
             return Some(since);

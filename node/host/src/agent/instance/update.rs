@@ -47,7 +47,8 @@ impl Instance {
 impl Life {
     fn begin_update(&mut self, update: &TaskUpdate, spec: &Arc<ServiceSpec>) {
         let must_restart = |index: &usize| {
-            let (old, new) = (&self.spec.tasks[*index], &spec.tasks[*index]);
+            let old = &self.spec.tasks[*index];
+            let new = &spec.tasks[*index];
             let has_exited =
                 matches!(self.cycle.tasks()[*index], TaskState::Stopped | TaskState::Over { .. });
             let is_listed = update.tasks.contains(&new.name);

@@ -35,7 +35,8 @@ impl AgentHandle {
         let all: Vec<Prerequisite> =
             prerequisites.iter().filter(|it| it.to_string().len() <= MAX_TEXT_BYTES).cloned().collect();
         let mut batches: Vec<&[Prerequisite]> = all.chunks(BATCH).collect();
-        let (mut unmet, mut divisions) = (BTreeSet::new(), 0);
+        let mut unmet = BTreeSet::new();
+        let mut divisions = 0;
         while let Some(batch) = batches.pop() {
             let groups: Vec<&[Prerequisite]> = batch.chunks(batch.len().div_ceil(LOOK_PATHS_MAX)).collect();
             let paths: Vec<HostPath> =

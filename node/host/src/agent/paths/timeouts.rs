@@ -82,7 +82,8 @@ impl Timeouts {
 
     /// The paths that have been without a result for at least `age`.
     pub fn older_than(&self, age: Duration) -> Vec<HostPath> {
-        let (mut inner, now) = (self.lock(), clock::monotonic());
+        let mut inner = self.lock();
+        let now = clock::monotonic();
         inner.pending.retain(|_, pending| now - pending.asked_at < FORGET_AFTER);
         let old = inner.pending.iter().filter(|(_, pending)| now - pending.since >= age);
         old.map(|(path, _)| path.clone()).collect()

@@ -179,7 +179,9 @@ pub(super) async fn report_faults(
     mut state: watch::Receiver<Arc<State>>,
     submit: &dyn Submit,
 ) {
-    let (mut seen, mut vips, mut reported) = (None, Vec::new(), None);
+    let mut seen = None;
+    let mut vips = Vec::new();
+    let mut reported = None;
     loop {
         let unusable = paths.unusable_vips(&vips).await;
         let current = Arc::clone(&state.borrow_and_update());

@@ -95,7 +95,8 @@ impl Reports {
         if is_intermediate || !is_due || (report.data == Data::Unknown && report.problem.is_none()) {
             return None;
         }
-        (self.in_flight, self.details_due) = (Some(report.clone()), now + DETAIL_INTERVAL);
+        self.in_flight = Some(report.clone());
+        self.details_due = now + DETAIL_INTERVAL;
         self.in_flight.clone()
     }
 

@@ -37,13 +37,16 @@ impl AccessFetcher {
         state: &State,
         lineage: Option<&str>,
     ) -> Option<Access> {
-        let (path, location) = (lineage?, &state.data_backups.repository.as_ref()?.location);
+        let path = lineage?;
+        let location = &state.data_backups.repository.as_ref()?.location;
         let revision = state.secrets.get(&SecretName::repository())?.revision;
         let known = self.fetched.as_ref().filter(|(access, _)| access.path == path);
         let is_current = known.is_some_and(|(access, of)| *of == revision && access.location == *location);
         if !is_current && self.fetching.is_terminated() {
             let order = running_order::of(state, &runner.id, runner.generation, &shared.node_name)?;
-            let (source, path, location) = (Arc::clone(&shared.secrets), path.to_owned(), location.clone());
+            let source = Arc::clone(&shared.secrets);
+            let path = path.to_owned();
+            let location = location.clone();
             let fetch = async move {
                 let json =
                     source.fetch(&order).await.ok().and_then(|mut all| all.remove(&SecretName::repository()));

@@ -24,7 +24,8 @@ pub(super) fn bytes(processes: &Processes, proc: &Path, mounts: &[Mount]) -> io:
 
 /// Adds up anonymous memory. The processes of a task mostly map the same files and shared memory, so these count only once.
 fn tree_bytes(processes: &Processes, proc: &Path) -> io::Result<u64> {
-    let (main, root) = (processes.pid(), processes.root(proc)?);
+    let main = processes.pid();
+    let root = processes.root(proc)?;
     let resident_kib = |pid: i32| {
         let status = fs::read(proc.join(format!("{pid}/status"))).ok()?;
         let value = |key| field(&String::from_utf8_lossy(&status), key);
@@ -36,7 +37,8 @@ fn tree_bytes(processes: &Processes, proc: &Path) -> io::Result<u64> {
     for (own, mapped) in
         descendants(proc, root)?.into_iter().filter(|pid| *pid != main).filter_map(resident_kib)
     {
-        (private, shared) = (private.saturating_add(own), shared.max(mapped));
+        private = private.saturating_add(own);
+        shared = shared.max(mapped);
     }
     Ok(private.saturating_add(shared).saturating_mul(1024))
 }

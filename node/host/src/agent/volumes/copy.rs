@@ -120,13 +120,17 @@ impl Changer<'_> {
     }
 
     fn decide(&mut self, view: &View) -> Option<Change> {
-        let (resource, attached) = (view.wanted.get(self.service), view.attached(self.service));
+        let resource = view.wanted.get(self.service);
+        let attached = view.attached(self.service);
         if attached.is_none() && view.found.contains_key(self.service) {
             return (view.time >= self.not_before).then(|| Change::Down(self.service.clone()));
         }
-        let (resource, seen) = (resource?, attached.map(|found| found.seen).unwrap_or_default());
+        let resource = resource?;
+        let seen = attached.map(|found| found.seen).unwrap_or_default();
         if self.directive != resource.directive {
-            (self.directive, self.changes, self.not_before) = (resource.directive, 0, view.time);
+            self.directive = resource.directive;
+            self.changes = 0;
+            self.not_before = view.time;
         }
         let needs_verification = self.follow_verification(view, resource, &seen);
         if next_step(&resource.directive, &seen).is_some() || needs_resize(resource, &seen) {
@@ -173,7 +177,8 @@ impl Changer<'_> {
 /// V6: kills the instance if its suspended writes can never be allowed to complete. The handler or the next change then fails
 /// them.
 async fn end_suspension(host: &Host, service: &ServiceName, mut views: Views) {
-    let (mut after, mut since) = (clock::monotonic(), None);
+    let mut after = clock::monotonic();
+    let mut since = None;
     while let Some(view) = view_after(&mut views, after).await {
         after = view.time;
         let Some(seen) = view.found.get(service).map(|found| found.seen).filter(|seen| seen.is_suspended)
@@ -199,7 +204,8 @@ async fn end_suspension(host: &Host, service: &ServiceName, mut views: Views) {
 async fn replace_peer(host: &Host, service: &ServiceName) {
     loop {
         tokio::time::sleep(REPLACEMENT_INTERVAL).await;
-        let (state, node) = (host.state(), host.settings.node);
+        let state = host.state();
+        let node = host.settings.node;
         let is_due = state.due_replacement(service, clock::wall_now()).is_some_and(|due| due.from != node);
         if let Some(copy) =
             state.volumes.sets.get(service).and_then(|set| set.copy_on(node)).filter(|_| is_due)

@@ -41,7 +41,8 @@ impl Identity {
 
     /// V9: the secret depends on the numbers of both copies, so a replaced copy cannot connect.
     pub fn secret(&self, resource: &Resource) -> Option<String> {
-        let (own, peer) = (resource.name.number, resource.directive.peer?);
+        let own = resource.name.number;
+        let peer = resource.directive.peer?;
         let mut hasher = blake3::Hasher::new_derive_key(SECRET_CONTEXT);
         hasher.update(self.key.diffie_hellman(&PublicKey::from(peer.endpoint.key)).as_bytes());
         let mut copies = [(self.endpoint.key, own), (peer.endpoint.key, peer.number)];

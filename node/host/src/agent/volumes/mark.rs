@@ -25,7 +25,8 @@ pub(super) async fn keep(
     mut views: Views,
     outcome: &watch::Sender<Outcome>,
 ) {
-    let (mut after, mut marked) = (clock::monotonic(), None);
+    let mut after = clock::monotonic();
+    let mut marked = None;
     let mut probe_due = after;
     while let Some(view) = view_after(&mut views, after).await {
         after = view.time;
@@ -53,7 +54,8 @@ pub(super) async fn keep(
         // The guard runs one program for each subject, and a change of the resource must not wait for this one.
         let answer = host.run("volume step", &format!("{service}/mark"), WRITE_TIME, &change).await;
         let result = answer.and_then(|result: Result<(), String>| result);
-        (marked, probe_due) = (writes.filter(|_| result.is_ok()), view.time + probes::INTERVAL);
+        marked = writes.filter(|_| result.is_ok());
+        probe_due = view.time + probes::INTERVAL;
         outcome.send_modify(|outcome| {
             outcome.mark = marked.filter(|_| is_written).map(|(number, _)| (number, value)).or(outcome.mark);
             outcome.marking_since = outcome.marking_since.filter(|_| result.is_err());

@@ -25,8 +25,11 @@ const FREE_SPACE_STEPS: u64 = 32;
 
 pub(super) async fn keep(host: &Host) {
     let endpoint = start(host).await;
-    let (mut state, mut done, mut due) = (host.state.clone(), None, clock::monotonic());
-    let (mut is_waiting, mut interval) = (false, INSPECTION_INTERVAL);
+    let mut state = host.state.clone();
+    let mut done = None;
+    let mut due = clock::monotonic();
+    let mut is_waiting = false;
+    let mut interval = INSPECTION_INTERVAL;
     loop {
         let current = Arc::clone(&state.borrow_and_update());
         let (request, is_complete) = request(host, &current, endpoint).await;
@@ -45,7 +48,8 @@ pub(super) async fn keep(host: &Host) {
                 true => WAITING_INTERVAL,
                 false => INSPECTION_INTERVAL,
             };
-            (done, due) = (key, clock::monotonic() + interval);
+            done = key;
+            due = clock::monotonic() + interval;
         }
         let wake = if is_complete { due } else { clock::monotonic() + OBSERVATION_INTERVAL };
         if let Ok(Err(_stopping)) = tokio::time::timeout_at(wake, state.changed()).await {
@@ -136,9 +140,12 @@ async fn request(host: &Host, state: &State, endpoint: Endpoint) -> (Provision, 
 fn without_details(request: &Provision) -> Provision {
     let mut request = request.clone();
     for copy in &mut request.copies {
-        (copy.directive, copy.mark) = (Directive::default(), 0);
+        copy.directive = Directive::default();
+        copy.mark = 0;
         for volume in &mut copy.volumes {
-            (volume.is_formatted, volume.agreed_bytes, volume.import) = (false, 0, None);
+            volume.is_formatted = false;
+            volume.agreed_bytes = 0;
+            volume.import = None;
         }
     }
     request
@@ -168,7 +175,8 @@ async fn provision(host: &Host, request: &Provision, endpoint: Endpoint) -> Arc<
 
 /// Returns whether the cluster has all results.
 async fn report(host: &Host, result: &Provisioned, has_changed_copies: bool) -> bool {
-    let (node, pool) = (host.settings.node, &result.pool);
+    let node = host.settings.node;
+    let pool = &result.pool;
     let is_known = host.state().volumes.pools.get(&node).is_some_and(|known| {
         let tolerance = if has_changed_copies { 0 } else { known.free_bytes / FREE_SPACE_STEPS };
         known.free_bytes.abs_diff(pool.free_bytes) <= tolerance

@@ -139,7 +139,9 @@ async fn follow_writes(
 ) {
     let [mut write, mut space, mut inodes] =
         [kind::WRITE, kind::SPACE, kind::INODES].map(|kind| Recorder::new(host, kind, service));
-    let (mut after, mut stopwatch, mut link) = (clock::monotonic(), Stopwatch::default(), None);
+    let mut after = clock::monotonic();
+    let mut stopwatch = Stopwatch::default();
+    let mut link = None;
     while let Some(view) = view_after(&mut views, after).await {
         after = view.time;
         write.set(subject(&view, service).and_then(|found| {
@@ -174,7 +176,9 @@ async fn follow_writes(
 /// Combines the latest inspection of the pool, which checks the programs and the handler, with a new connection to the peer.
 async fn test_drbd(host: &Host, service: &ServiceName, mut views: Views) {
     let mut recorder = Recorder::new(host, kind::DRBD, service);
-    let (mut after, mut due, mut failures) = (clock::monotonic(), clock::monotonic(), 0_u32);
+    let mut after = clock::monotonic();
+    let mut due = clock::monotonic();
+    let mut failures = 0_u32;
     let mut connection = None;
     while let Some(view) = view_after(&mut views, after).await {
         after = view.time;
@@ -189,9 +193,12 @@ async fn test_drbd(host: &Host, service: &ServiceName, mut views: Views) {
             None => (connection, due, failures) = (None, view.time, 0),
             Some((own, peer)) if view.time >= due => {
                 if reaches(own, peer).await {
-                    (connection, due, failures) = (Some(probe::Outcome::Passed), view.time + INTERVAL, 0);
+                    connection = Some(probe::Outcome::Passed);
+                    due = view.time + INTERVAL;
+                    failures = 0;
                 } else {
-                    (due, failures) = (view.time + CONNECTION_TIME, failures.saturating_add(1));
+                    due = view.time + CONNECTION_TIME;
+                    failures = failures.saturating_add(1);
                 }
                 if failures >= CONNECTION_ATTEMPTS {
                     connection = Some(failed(&format!(

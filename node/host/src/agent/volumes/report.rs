@@ -25,7 +25,8 @@ pub(super) async fn keep(
     mut views: Views,
     outcome: watch::Receiver<Outcome>,
 ) {
-    let (mut after, mut unconnected_since) = (clock::monotonic(), None);
+    let mut after = clock::monotonic();
+    let mut unconnected_since = None;
     let mut details_due = after;
     while let Some(view) = view_after(&mut views, after).await {
         after = view.time;
@@ -58,7 +59,8 @@ pub(super) async fn keep(
 
 /// The address of the other copy, if its host is running and has attached it.
 fn reachable_peer(host: &Host, view: &View, service: &ServiceName) -> Option<SocketAddr> {
-    let (resource, set) = (view.wanted.get(service)?, view.state.volumes.sets.get(service)?);
+    let resource = view.wanted.get(service)?;
+    let set = view.state.volumes.sets.get(service)?;
     let report = view.state.fresh_report(set.peer_of(host.settings.node)?)?;
     let mut links = set.copies.iter().filter_map(|copy| Some(copy.report.as_ref()?.seen.link));
     // V5: a copy that may lack writes does not connect to an empty one.
@@ -79,7 +81,8 @@ fn report(
     recorded: Option<&CopyReport>,
     outcome: Outcome,
 ) -> Option<CopyReport> {
-    let (resource, attached) = (view.wanted.get(service)?, view.attached(service));
+    let resource = view.wanted.get(service)?;
+    let attached = view.attached(service);
     let provisioned = host.provisioned.borrow().clone();
     let allocation = provisioned.copies.iter().find(|copy| copy.name == resource.name);
     let known = allocation.map(|it| &it.volumes).or(recorded.map(|report| &report.volumes));

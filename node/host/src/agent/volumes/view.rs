@@ -46,9 +46,11 @@ pub(super) struct Found {
 
 impl View {
     pub async fn take(state: Arc<State>, settings: &Settings, endpoint: Endpoint) -> io::Result<Self> {
-        let (time, wanted) = (clock::monotonic(), resources(&state, settings, endpoint));
+        let time = clock::monotonic();
+        let wanted = resources(&state, settings, endpoint);
         let observe = move || {
-            let (records, kernel) = (Record::all()?, Kernel::read()?);
+            let records = Record::all()?;
+            let kernel = Kernel::read()?;
             let mut found = BTreeMap::new();
             for record in records {
                 let service = record.name.service.clone();
@@ -109,7 +111,8 @@ pub(super) fn resource(
     settings: &Settings,
     endpoint: Endpoint,
 ) -> Option<Resource> {
-    let (node, set) = (settings.node, state.volumes.sets.get(service)?);
+    let node = settings.node;
+    let set = state.volumes.sets.get(service)?;
     let name = copy_name(state, service, set.copy_on(node)?.id.number);
     let placement = state.volume_placement(service).filter(|placement| placement.node == node);
     let waits = state.services.get(service).is_some_and(|it| it.spec.waits_for_both_copies());

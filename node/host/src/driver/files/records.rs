@@ -47,7 +47,8 @@ pub(crate) struct Entry {
 
 impl Record {
     pub(super) fn new(id: &TaskId, generation: Generation) -> Self {
-        let (slot, task) = (id.slot.clone(), id.task.clone());
+        let slot = id.slot.clone();
+        let task = id.task.clone();
         Self { slot, task, generation, revision: Revision(0), is_container: false, files: BTreeMap::new() }
     }
 
@@ -77,7 +78,8 @@ pub(super) struct Records {
 
 impl Records {
     pub fn load(run_dir: &Path, data_dir: &Path) -> Self {
-        let (volatile, durable) = (run_dir.join(DIRECTORY), data_dir.join(DIRECTORY));
+        let volatile = run_dir.join(DIRECTORY);
+        let durable = data_dir.join(DIRECTORY);
         let paths = [&durable, &volatile].into_iter().flat_map(fs::read_dir).flatten().flatten();
         let records =
             paths.map(|entry| entry.path()).filter(|path| path.extension() == Some("json".as_ref()));
@@ -102,7 +104,8 @@ impl Records {
 
     /// The absolute paths of a task's files with secrets that no other instance uses.
     pub fn removable(&self, record: &Record) -> Vec<String> {
-        let (all, id) = (self.all.borrow(), record.id());
+        let all = self.all.borrow();
+        let id = record.id();
         let is_shared =
             |path: &str| all.iter().any(|(other, record)| *other != id && record.has_on_host(path));
         let paths = record.durable().into_iter().flat_map(|durable| durable.files.into_keys());
@@ -111,7 +114,8 @@ impl Records {
 
     /// Stores a record, unless another service has one of its absolute paths.
     pub async fn put(&self, record: Record) -> Result<(), Failure> {
-        let (id, mut previous) = (record.id(), Ok(None));
+        let id = record.id();
+        let mut previous = Ok(None);
         self.all.send_modify(|all| {
             let mut others = all.values().filter(|other| other.slot.service != id.slot.service);
             let conflict = others.find_map(|other| {
@@ -141,7 +145,8 @@ impl Records {
     ) -> Result<(), Failure> {
         // No name contains a '+'.
         let name = format!("{}.json", id.to_string().replace('/', "+"));
-        let (volatile, durable) = (self.volatile.join(&name), self.durable.join(&name));
+        let volatile = self.volatile.join(&name);
+        let durable = self.durable.join(&name);
         let work = move || {
             let part = record.as_ref().and_then(Record::durable);
             if part != previous.as_ref().and_then(Record::durable) {

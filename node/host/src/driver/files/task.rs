@@ -107,7 +107,8 @@ pub(super) fn validations(
     let validation = |file: &FileSpec| {
         let candidate = seen.locate(&file.path).display().to_string();
         let argv = file.validate.iter().map(|word| expand(word, &seen).replace(CANDIDATE, &candidate));
-        let (argv, mut order) = (argv.collect::<Vec<_>>(), change.order.clone());
+        let argv = argv.collect::<Vec<_>>();
+        let mut order = change.order.clone();
         make_temporary(&mut order, &argv);
         let mut command = describe(driver, order, change.secrets, layout, &candidates)
             .map_err(|cause| Failure::new(Some(&file.path), cause.to_string()))?;
@@ -128,7 +129,9 @@ pub(super) fn validations(
 /// Turns a container into one that runs `argv` alongside the task's own, without its ports and the instance's mounts.
 fn make_temporary(order: &mut StartOrder, argv: &[String]) {
     let Driver::Container(container) = &mut order.spec.driver else { return };
-    (container.entrypoint, container.command, container.ports) = (argv.to_vec(), Vec::new(), Vec::new());
+    container.entrypoint = argv.to_vec();
+    container.command = Vec::new();
+    container.ports = Vec::new();
     let mounts = std::mem::take(&mut order.spec.mounts);
     let is_mounted =
         |volume: &str| mounts.iter().any(|mount| mount.covers(volume.split(':').next().unwrap_or(volume)));

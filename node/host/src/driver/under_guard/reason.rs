@@ -124,7 +124,8 @@ pub(crate) fn shortened(text: &str) -> String {
     if count <= HEAD_CHARS + TAIL_CHARS {
         return text.to_owned();
     }
-    let (head, tail) = (text.chars().take(HEAD_CHARS), text.chars().skip(count - TAIL_CHARS));
+    let head = text.chars().take(HEAD_CHARS);
+    let tail = text.chars().skip(count - TAIL_CHARS);
     head.chain(" ... ".chars()).chain(tail).collect()
 }
 

@@ -59,7 +59,8 @@ fn store(state: &State, directory: &Path, path: &Path, revision: Revision) -> io
             let _removed_by_another_start = fs::remove_file(entry.path());
         }
     }
-    let (temporary, content) = (PathBuf::from(format!("{}~", path.display())), revision.0.to_string());
+    let temporary = PathBuf::from(format!("{}~", path.display()));
+    let content = revision.0.to_string();
     atomic_file::replace(path, &temporary, content.as_bytes(), Readers::Owner, Durability::None)
         .map_err(|error| error.source)
 }

@@ -102,7 +102,8 @@ impl Api {
     /// Creates the API. Its streams and servers end at `shutdown`.
     #[must_use]
     pub fn new(handles: Handles, shutdown: CancellationToken) -> Self {
-        let (authorizer, state) = (handles.authorizer.clone(), handles.published.state.clone());
+        let authorizer = handles.authorizer.clone();
+        let state = handles.published.state.clone();
         let adapter = Adapter(Arc::new(Operations::new(handles, shutdown.clone())));
         Self { adapter, authorizer, state, runtime: general(), shutdown }
     }
@@ -159,7 +160,8 @@ impl Api {
                 );
             (queue, serving)
         };
-        let ((to_members, members), (to_others, others)) = (remote(), remote());
+        let (to_members, members) = remote();
+        let (to_others, others) = remote();
         let dispatching = threads::dispatch(incoming, &state, &to_others, &to_members);
         let dispatching = shutdown.run_until_cancelled(dispatching);
         let local = OptionFuture::from(unix.map(|listener| {

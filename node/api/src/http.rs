@@ -92,7 +92,8 @@ impl Acceptor {
                 self.rejections.connection(remote, "too_many_http", &"too many HTTP connections");
                 continue;
             };
-            let (router, shutdown) = (self.router.clone(), self.shutdown.clone());
+            let router = self.router.clone();
+            let shutdown = self.shutdown.clone();
             tokio::spawn(async move {
                 let _permit = permit;
                 tokio::select! {

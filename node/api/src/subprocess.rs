@@ -47,9 +47,11 @@ impl Process {
     /// # Errors
     /// If waiting fails.
     pub async fn finish(self, input: &[&str], limit: Duration, secrets: &[&str]) -> io::Result<Finished> {
-        let (keep, expiry) = (Keep::First(MAX_OUTPUT_BYTES), tokio::time::sleep(limit));
+        let keep = Keep::First(MAX_OUTPUT_BYTES);
+        let expiry = tokio::time::sleep(limit);
         let ended = self.0.finish(input, keep, Leftovers::Kill, expiry).await?;
-        let (stdout, stderr) = (whole_lines(&ended.stdout), whole_lines(&ended.stderr));
+        let stdout = whole_lines(&ended.stdout);
+        let stderr = whole_lines(&ended.stderr);
         let output = if stderr.trim_ascii().is_empty() { stdout } else { stderr };
         Ok(Finished { status: ended.status, output: quote(output, secrets) })
     }

@@ -26,7 +26,8 @@ pub async fn read(handles: &Handles) -> Option<VoterClocks> {
     let membership = handles.published.state.borrow().membership.clone();
     let mut calls: FuturesUnordered<_> =
         membership.voters().into_iter().map(|voter| ask(handles, voter)).collect();
-    let (mut answers, mut result) = (Vec::new(), None);
+    let mut answers = Vec::new();
+    let mut result = None;
     while let Some(answer) = calls.next().await {
         answers.extend(answer);
         let now = clock::monotonic();

@@ -37,12 +37,14 @@ macro_rules! adapters {
             type ExecInTerminalStream = GrpcStream<v1::ExecOutput>;
 
             $(async fn $plain(&self, request: Request<v1::$plain_in>) -> GrpcResult<v1::$plain_out> {
-                let (context, request) = (context_of(&request), request.into_inner());
+                let context = context_of(&request);
+                let request = request.into_inner();
                 respond(self.0.$plain(&context, request).await)
             })*
 
             $(async fn $recorded(&self, request: Request<v1::$recorded_in>) -> GrpcResult<v1::$recorded_out> {
-                let (context, request) = (context_of(&request), request.into_inner());
+                let context = context_of(&request);
+                let request = request.into_inner();
                 respond(self.0.or_recorded(request.request, self.0.$recorded(&context, request).await))
             })*
 
@@ -57,7 +59,8 @@ macro_rules! adapters {
             })*
 
             async fn r#move(&self, request: Request<v1::MoveRequest>) -> GrpcResult<v1::ActReply> {
-                let (context, request) = (context_of(&request), request.into_inner());
+                let context = context_of(&request);
+                let request = request.into_inner();
                 respond(self.0.or_recorded(request.request, self.0.move_instance(&context, request).await))
             }
 
@@ -79,7 +82,8 @@ macro_rules! adapters {
             }
 
             async fn exec(&self, request: Request<Streaming<v1::ExecInput>>) -> GrpcResult<Self::ExecStream> {
-                let (context, input) = (context_of(&request), request.into_inner().map_err(OpError::Relayed));
+                let context = context_of(&request);
+                let input = request.into_inner().map_err(OpError::Relayed);
                 respond_stream(self.0.exec(&context, input.boxed()).await)
             }
 

@@ -35,8 +35,8 @@ impl tower::Service<Request<Body>> for InProcess {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         request.extensions_mut().insert(self.caller.clone());
-        let (answer, runtime) =
-            (super::confined::Confined(self.service.clone()).oneshot(request), self.runtime.clone());
+        let answer = super::confined::Confined(self.service.clone()).oneshot(request);
+        let runtime = self.runtime.clone();
         Box::pin(async move { raft_thread::on(&runtime, answer).await })
     }
 }

@@ -23,7 +23,8 @@ pub(super) async fn ready(State(handles): State<Handles>) -> (StatusCode, String
 /// Returns why this agent's copy of the state may be out of date.
 pub(super) fn why_not_ready(handles: &Handles) -> Option<String> {
     let state = handles.published.state.borrow().clone();
-    let (is_in_touch, voter) = (*handles.is_in_touch.borrow(), *handles.lease_voter.standing().borrow());
+    let is_in_touch = *handles.is_in_touch.borrow();
+    let voter = *handles.lease_voter.standing().borrow();
     not_ready_reason(&state, &handles.raft.status(), is_in_touch, handles.me, voter)
 }
 

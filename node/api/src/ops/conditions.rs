@@ -52,7 +52,9 @@ impl Operations {
         if let Some(scope) = context.principal.scope() {
             super::scope::restrict_plan(&mut plan, scope);
         }
-        let (revision, changed, message) = (plan.revision, plan.changes, plan.summary.clone());
+        let revision = plan.revision;
+        let changed = plan.changes;
+        let message = plan.summary.clone();
         Ok(v1::ActReply { revision, changed, message, warnings: Vec::new(), plan: Some(plan) })
     }
 }

@@ -90,7 +90,8 @@ impl CallContext {
     pub fn check_may_touch(&self, state: &State, node: NodeId) -> Result<(), ApiError> {
         match self.principal.node() {
             Some(speaker) if speaker != node && !may_be_member(state, speaker) => {
-                let (caller, subject) = (state.name_of(speaker), format!("node {}", state.name_of(node)));
+                let caller = state.name_of(speaker);
+                let subject = format!("node {}", state.name_of(node));
                 Err(ApiError::SpeaksForAnother { caller, subject })
             }
             _ => Ok(()),

@@ -83,7 +83,8 @@ impl DryRunQueue {
         dry_run: impl FnOnce(&Budget<'_>) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let ends = clock::monotonic() + timeout;
-        let (place, turn) = (self.place_of(caller), Arc::clone(&self.turn));
+        let place = self.place_of(caller);
+        let turn = Arc::clone(&self.turn);
         let turn = async move {
             // The permit is dropped before the turn, so other waiting callers come before this caller's next request.
             let place = place.acquire_owned().await;
@@ -101,7 +102,8 @@ impl DryRunQueue {
             let _turn = turn;
             let is_awaited_for =
                 |time: Duration| is_asked.strong_count() > 0 && clock::monotonic() < begins + time;
-            let (is_awaited, is_early) = (|| is_awaited_for(lasts), || is_awaited_for(lasts / 2));
+            let is_awaited = || is_awaited_for(lasts);
+            let is_early = || is_awaited_for(lasts / 2);
             dry_run(&Budget::with_halfway_check(&is_awaited, &is_early))
         });
         let result = running.await;

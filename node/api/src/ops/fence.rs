@@ -51,8 +51,8 @@ impl Operations {
             let warnings = device::warnings(&state, &config, &self.handles.name).await;
             let name = config.name.clone();
             let change = if state.fencing.devices.contains_key(&name) { "changed" } else { "added" };
-            let (done, same) =
-                (format!("fence device {name} is {change}"), format!("fence device {name} is unchanged"));
+            let done = format!("fence device {name} is {change}");
+            let same = format!("fence device {name} is unchanged");
             let command = Command::Fence(FenceCommand::PutDevice(Arc::new(config)));
             Ok(v1::ActReply { warnings, ..self.act(context, request.request, command, done, same).await? })
         })
@@ -83,7 +83,8 @@ impl Operations {
         context.summarize(&request);
         self.on_leader(context, CallKind::Write, request, |state, request| async move {
             state.require_features(features::LEVEL_9_FENCING)?;
-            let (node, purpose) = (convert::node(&state, &request.node)?, purpose(&request.purpose)?);
+            let node = convert::node(&state, &request.node)?;
+            let purpose = purpose(&request.purpose)?;
             if let Some(why) = self.fence_objection(&state, node, purpose, &request) {
                 return Err(Refusal::Fence { node: node.name.clone(), why }.into());
             }

@@ -43,7 +43,10 @@ impl Operations {
         let requests = [v1::ListFilesRequest { local_only: true, revision: state.revision.0, ..request }];
         let context = context.within(LIST_TIMEOUT);
         let list = |node: NodeId| {
-            let (context, state, service, requests) = (&context, &state, &service, &requests);
+            let context = &context;
+            let state = &state;
+            let service = &service;
+            let requests = &requests;
             async move {
                 if node == self.handles.me {
                     return Ok(self.local_files(state, service).await);

@@ -31,10 +31,12 @@ impl Operations {
         request: v1::FollowRequest,
     ) -> OpResult<ResponseStream<v1::FollowItem>> {
         self.check_sender(context, request.sender.as_ref())?;
-        let (node, after) =
-            (NodeId(request.sender.unwrap_or_default().node), Revision(request.after_revision));
-        let (permit, following) = (self.follower_permit()?, self.handles.followers.begin(node));
-        let (published, raft) = (self.handles.published.clone(), self.handles.raft.clone());
+        let node = NodeId(request.sender.unwrap_or_default().node);
+        let after = Revision(request.after_revision);
+        let permit = self.follower_permit()?;
+        let following = self.handles.followers.begin(node);
+        let published = self.handles.published.clone();
+        let raft = self.handles.raft.clone();
         Ok(self.stream(permit, ITEMS_AHEAD, |out| async move {
             let _following = following;
             let _ended = Feed { published, raft, last_sent: after, out }.run().await;

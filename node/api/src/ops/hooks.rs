@@ -120,12 +120,14 @@ impl Operations {
             let busy = |_| Refusal::Limit { resource: "hook tests in progress", limit: MAX_TESTS };
             let _permit = TESTS.try_acquire().map_err(busy)?;
             let delivery = Delivery::test(&state, &request.name, self.handles.proposer.now(&state))?;
-            let (id, began) = (delivery.id.clone(), clock::monotonic());
+            let id = delivery.id.clone();
+            let began = clock::monotonic();
             let mut sender = Sender::new(self.handles.clone(), hook.config.clone(), TEST_THREADS.clone());
             let attempt = raft_thread::offload(async move { sender.send(&delivery).await }).await;
             let duration_ms = u64::try_from((clock::monotonic() - began).as_millis()).unwrap_or(u64::MAX);
             self.record_test(hook, &attempt).await;
-            let (delivered, node) = (attempt.delivered, self.handles.name.to_string());
+            let delivered = attempt.delivered;
+            let node = self.handles.name.to_string();
             Ok(v1::TestHookReply { delivered, detail: attempt.with_output(), duration_ms, node, id })
         })
         .await
@@ -135,9 +137,11 @@ impl Operations {
         let state = self.state();
         let current = state.hooks.get(&tested.config.name).filter(|hook| hook.config == tested.config);
         let Some(hook) = current else { return };
-        let (mut progress, now) = (Progress::of(hook), self.handles.proposer.now(&state));
+        let mut progress = Progress::of(hook);
+        let now = self.handles.proposer.now(&state);
         if attempt.delivered {
-            (progress.last_delivery, progress.failure) = (Some(now), None);
+            progress.last_delivery = Some(now);
+            progress.failure = None;
         } else {
             progress.fail(shortened(attempt.summary.clone()), now);
         }

@@ -93,7 +93,8 @@ impl Operations {
         let (out, lines) = mpsc::channel(LINES_AHEAD);
         let states = self.handles.published.state.clone();
         let reader = Reader::new(self.handles.clone(), request, (service, task), out.clone());
-        let (stop, stopping) = (self.stop.clone(), reader.clone());
+        let stop = self.stop.clone();
+        let stopping = reader.clone();
         tokio::spawn(async move {
             let _permit = permit;
             tokio::select! {
@@ -250,7 +251,8 @@ impl Reader {
     /// Follows the output until the service is removed.
     async fn follow(mut self, states: &mut watch::Receiver<Arc<State>>) {
         let mut sources = JoinSet::new();
-        let (mut begun, mut complained) = (BTreeSet::new(), BTreeSet::new());
+        let mut begun = BTreeSet::new();
+        let mut complained = BTreeSet::new();
         loop {
             let state = states.borrow_and_update().clone();
             let is_removed = !state.services.contains_key(&self.service);
@@ -320,7 +322,8 @@ impl Reader {
         let name = state.name_of(node);
         reader.request.after = self.positions_of(&name);
         sources.spawn(async move {
-            let (is_here, follows) = (node == reader.handles.me, reader.request.follow);
+            let is_here = node == reader.handles.me;
+            let follows = reader.request.follow;
             let removed = reader.removed.clone();
             let ended =
                 if is_here { reader.read_local().await } else { reader.read_remote(node, name).await };
@@ -397,7 +400,8 @@ impl Reader {
         };
         while let Some(line) = lines.next().await {
             let line = line.map_err(|error| {
-                let (service, name) = (&self.service, &self.handles.name);
+                let service = &self.service;
+                let name = &self.handles.name;
                 ApiError::Internal(format!("cannot read the logs of {service} on {name}: {error}"))
             })?;
             let message = v1::LogLine {

@@ -138,7 +138,8 @@ impl Operations {
         let reply = self.submit(context, convert::request_id(request.request), command).await?;
         if takes_turn && is_waiting_to_reboot(&self.state(), node) {
             let summary = format!("{} waits for its turn to reboot", request.node);
-            let (revision, changes) = (reply.revision.0, reply.changed);
+            let revision = reply.revision.0;
+            let changes = reply.changed;
             return Ok(v1::PlanReply { revision, changes, summary, ..Default::default() });
         }
         // The drain does not depend on the forecast, which is computed from the previous state while instances are already

@@ -43,7 +43,8 @@ fn relevant(state: &State, service: &ServiceName, mut verdicts: Vec<NodeVerdict>
 fn with_nodes(reason: &str, verdicts: &[NodeVerdict]) -> String {
     let mut previous = None;
     let descriptions = verdicts.iter().filter_map(|verdict| {
-        let (node, why) = (&verdict.node, verdict.reasons.first()?);
+        let node = &verdict.node;
+        let why = verdict.reasons.first()?;
         let is_repeated = previous.replace(why) == Some(why) && why.len() > MAX_REPEATED_BYTES;
         Some(if is_repeated { format!("the same applies to {node}") } else { format!("{node} {why}") })
     });

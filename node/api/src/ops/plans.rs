@@ -270,7 +270,8 @@ fn lost_nodes(state: &State, request: &v1::SimulateRequest) -> Result<Vec<NodeId
 
 /// Marks the instance of this slot as not moved after all.
 fn mark_as_kept(answer: &mut v1::PlanReply, slot: &SlotId, refusal: &Refusal) {
-    let (slot, keep) = (slot.to_string(), ItemAction::Keep.as_str());
+    let slot = slot.to_string();
+    let keep = ItemAction::Keep.as_str();
     for item in answer.items.iter_mut().filter(|item| item.instance == slot) {
         keep.clone_into(&mut item.action);
         item.to.clear();

@@ -54,7 +54,8 @@ impl UnlabelledClients {
     /// Remembers the client if `keeps`, given whether it is remembered now, returns true. Returns that result.
     fn update(&self, request: Option<v1::RequestId>, keeps: impl FnOnce(bool) -> bool) -> bool {
         let Some(client) = request.map(|id| id.client).filter(|client| *client != 0) else { return false };
-        let (mut clients, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), clock::monotonic());
+        let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = clock::monotonic();
         let known = clients.iter().position(|(known, _)| *known == client).and_then(|at| clients.remove(at));
         let is_kept = keeps(known.is_some_and(|(_, last)| now < last + PRUNE_TIME));
         if is_kept {

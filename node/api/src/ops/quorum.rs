@@ -66,7 +66,8 @@ impl Operations {
     }
 
     async fn probe_voters(&self, state: &State) -> Vec<NodeId> {
-        let (me, limit) = (self.handles.me, self.handles.peers.call_timeout());
+        let me = self.handles.me;
+        let limit = self.handles.peers.call_timeout();
         let probes =
             state.membership.voters().into_iter().map(|voter| async move {
                 (voter == me || self.responds(voter, limit).await).then_some(voter)

@@ -114,13 +114,15 @@ pub(super) fn problems(state: &State, now: Timestamp) -> Vec<v1::Problem> {
         advisory,
         ..cluster_problem(kind::RTO_MISSED, message)
     };
-    let (mut problems, mut services) = (Vec::new(), BTreeSet::new());
+    let mut problems = Vec::new();
+    let mut services = BTreeSet::new();
     let is_overdue = |record: &FailoverRecord| {
         record.healthy.is_none() && record.rto.is_some_and(|rto| now.since(record.began()) > rto)
     };
     let overdue = state.failovers.open.values().filter(|record| is_overdue(record));
     for record in overdue.filter(|record| services.insert(&record.slot.service)).take(MAX_MISSES_REPORTED) {
-        let (slot, rto) = (&record.slot, record.rto.map_or(0, millis));
+        let slot = &record.slot;
+        let rto = record.rto.map_or(0, millis);
         let message = format!(
             "instance {slot} has not recovered within its rto of {rto} ms; 'musterctl service explain {}' shows why",
             slot.service
@@ -132,8 +134,9 @@ pub(super) fn problems(state: &State, now: Timestamp) -> Vec<v1::Problem> {
         record.missed_rto() && is_recent && state.services.contains_key(&record.slot.service)
     });
     for record in missed.filter(|record| services.insert(&record.slot.service)).take(MAX_MISSES_REPORTED) {
-        let (slot, took, rto) =
-            (&record.slot, record.duration().map_or(0, millis), record.rto.map_or(0, millis));
+        let slot = &record.slot;
+        let took = record.duration().map_or(0, millis);
+        let rto = record.rto.map_or(0, millis);
         let message = format!(
             "a failover of {slot} took {took} ms, more than its rto of {rto} ms; \
              'musterctl recoveries --service {}' shows the phases",

@@ -102,7 +102,8 @@ impl Operations {
         id: NodeId,
         host_is_off: bool,
     ) -> Result<(), ApiError> {
-        let (state, reported) = (self.state(), self.state().reported());
+        let state = self.state();
+        let reported = self.state().reported();
         let Some(node) = reported.nodes.get(&id) else { return Ok(()) };
         check_gone(&reported, node, host_is_off)?;
         let is_member = state.is_in_raft(id);
@@ -144,7 +145,8 @@ impl Operations {
     /// The leader's knowledge beyond the state. An overdue session blocks any change, because each change resets all ages
     /// (LEASES.md R6, R7). The node that is being removed has no session.
     pub(super) fn facts(&self, state: &State) -> Facts {
-        let (raft, healths) = (self.handles.raft.status(), self.handles.healths.borrow().clone());
+        let raft = self.handles.raft.status();
+        let healths = self.handles.healths.borrow().clone();
         let adopted = |id| {
             healths
                 .get(id)

@@ -68,7 +68,8 @@ impl Operations {
         }
         let (location, given) = keys::parse_store(request.store.clone())?;
         let state_password = keys::parse_key("the kit's state password", request.state_password)?;
-        let (given, recipient) = (Keys { state_password, ..given }, request.recipient);
+        let given = Keys { state_password, ..given };
+        let recipient = request.recipient;
         Recipients::parse(std::slice::from_ref(&recipient))
             .map_err(|error| ApiError::Invalid(error.to_string()))?;
         let plan = |state: &State| -> Result<Option<Keys>, ApiError> {

@@ -96,7 +96,8 @@ impl Operations {
             .into());
         }
         let finish = Command::Restore(RestoreCommand::Finish { waited: wait.is_some() });
-        let (done, nothing) = ("the recovery is finished", "the recovery was already finished");
+        let done = "the recovery is finished";
+        let nothing = "the recovery was already finished";
         let mut reply = self.act(context, request.request, finish, done, nothing).await?;
         reply.warnings.extend(restore.filter(|restore| !restore.is_copy).and_then(caveat));
         Ok(reply)

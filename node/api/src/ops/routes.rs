@@ -46,8 +46,10 @@ impl Operations {
     ) -> Result<v1::ListRoutesReply, ApiError> {
         let state = state.reported();
         let mut live_status = self.live_status(&state, request.stale).await;
-        let (supplied, keyring) = (self.handles.supplied.clone(), self.handles.keyring.clone());
-        let (listed, needs_traffic) = (Arc::clone(&state), request.traffic);
+        let supplied = self.handles.supplied.clone();
+        let keyring = self.handles.keyring.clone();
+        let listed = Arc::clone(&state);
+        let needs_traffic = request.traffic;
         let list = move || {
             live_status.supplied = supplied.of(&listed, &keyring);
             View::new(&listed, &live_status).routes(&request)
@@ -121,7 +123,8 @@ impl Operations {
         let keys = pairs.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>().join(", ");
         let sets_directory = pairs.iter().any(|(key, _)| key == "acme.directory");
         let command = Command::Ingress(IngressCommand::Configure(pairs));
-        let (done, nothing) = (format!("changed: {keys}"), format!("unchanged: {keys}"));
+        let done = format!("changed: {keys}");
+        let nothing = format!("unchanged: {keys}");
         let mut reply = self.act(context, request.request, command, done, nothing).await?;
         if let Ok(state) = self.state_at_or_lagging(context, Revision(reply.revision)).await {
             reply.warnings.extend(checks::no_ingress_node(&state));
@@ -148,7 +151,8 @@ impl Operations {
         // The secret may just have been set through another agent.
         let newest = Revision(self.newest_revision(context).await?);
         let state = self.state_at_or_lagging(context, newest).await?;
-        let (keyring, now) = (self.handles.keyring.clone(), self.handles.proposer.now(&state));
+        let keyring = self.handles.keyring.clone();
+        let now = self.handles.proposer.now(&state);
         let check = move || {
             checks::new_users(&specs, |name| {
                 let value =

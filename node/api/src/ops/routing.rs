@@ -46,7 +46,8 @@ impl Operations {
 
     /// Waits for all live nodes, and returns the revision that it has waited for.
     async fn routing_round(&self, at_least: Revision) -> Revision {
-        let (state, me) = (self.state(), self.handles.me);
+        let state = self.state();
+        let me = self.handles.me;
         let revision = state.topology.max(at_least);
         let (own, mut slow) = tokio::join!(
             timeout(NODE_TIME, self.await_balancer(revision)),

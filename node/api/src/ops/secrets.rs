@@ -192,7 +192,8 @@ impl Operations {
         let state =
             self.state_when(context, "all secrets to be encrypted with the new key", all_done).await?;
         let message = format!("{} secrets are encrypted with key {key}", state.secrets.len());
-        let (revision, changed) = (state.revision.0, true);
+        let revision = state.revision.0;
+        let changed = true;
         Ok(v1::ActReply { revision, changed, message, ..Default::default() })
     }
 

@@ -76,7 +76,9 @@ impl Operations {
         let newest = Revision(self.newest_revision(context).await.ok()?);
         let state = self.state_at_or_lagging(context, newest).await.ok()?;
         let now = self.handles.proposer.now(&state);
-        let (request, actor, command) = (RequestId::default(), context.actor.clone(), command.clone());
+        let request = RequestId::default();
+        let actor = context.actor.clone();
+        let command = command.clone();
         // Validate the command by applying it to a copy of the state.
         let outcome = State::clone(&state)
             .apply(Revision(state.revision.0 + 1), &Proposal { stamp: now, request, actor, command });
@@ -320,10 +322,8 @@ fn set_image(
 ) -> Result<(Command, String, String), ApiError> {
     let task = (!act.task.is_empty()).then(|| TaskName::new(&act.task)).transpose();
     let task = task.map_err(|error| ApiError::Invalid(error.to_string()))?;
-    let (done, nothing) = (
-        format!("is being updated to the image {}", act.image),
-        format!("already has the image {}", act.image),
-    );
+    let done = format!("is being updated to the image {}", act.image);
+    let nothing = format!("already has the image {}", act.image);
     let command =
         ImageCommand::Set { image: act.image, task, is_scoped: context.principal.scope().is_some() };
     Ok((Command::Image { service, command }, done, nothing))
@@ -358,7 +358,8 @@ pub(super) fn specs(state: &State, messages: Vec<v1::ServiceSpec>) -> Result<Vec
         let spec =
             muster_wire::spec_from_proto(message).map_err(|error| ApiError::of_invalid_spec(&error))?;
         let invalid = |error: SpecError| {
-            let (service, why) = (spec.name.clone(), error.to_string());
+            let service = spec.name.clone();
+            let why = error.to_string();
             Refusal::InvalidService { service, why }
         };
         validate::check(&spec).map_err(invalid)?;

@@ -90,7 +90,8 @@ impl Operations {
         let page = Page::of(request.paged, &request.after);
         let contact = self.handles.raft.since_leader_contact();
         let leader_contact_ms = contact.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        let (supplied, keyring) = (self.handles.supplied.clone(), self.handles.keyring.clone());
+        let supplied = self.handles.supplied.clone();
+        let keyring = self.handles.keyring.clone();
         let is_overview = request.overview && request.after.is_empty();
         let measured_state = Arc::clone(&state);
         let look = move || {

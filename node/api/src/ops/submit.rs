@@ -89,8 +89,8 @@ impl Operations {
         context: &CallContext,
         revision: Revision,
     ) -> Result<Arc<State>, ApiError> {
-        let (mut states, patience) =
-            (self.handles.published.state.clone(), LEADER_WAIT.min(context.timeout / 2));
+        let mut states = self.handles.published.state.clone();
+        let patience = LEADER_WAIT.min(context.timeout / 2);
         let lags_behind = |_| ApiError::LagsBehind(self.handles.name.to_string());
         catch_up::state_at(&mut states, patience, revision).await.map_err(lags_behind)
     }

@@ -136,12 +136,14 @@ impl Operations {
         Fut: Future<Output = Result<Delivered, String>>,
     {
         let calls = self.local_tasks(selector).into_iter().map(|id| {
-            let (instance, task) = (id.slot.to_string(), id.task.to_string());
+            let instance = id.slot.to_string();
+            let task = id.task.to_string();
             let called = call(id);
             async move {
                 let result = called.await;
                 let unconfirmed = result == Ok(Delivered::Unconfirmed);
-                let (node, problem) = (self.handles.name.to_string(), result.err().unwrap_or_default());
+                let node = self.handles.name.to_string();
+                let problem = result.err().unwrap_or_default();
                 v1::CalledTask { node, instance, task, problem, unconfirmed }
             }
         });

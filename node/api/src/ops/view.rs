@@ -124,7 +124,8 @@ impl<'a> View<'a> {
 
     /// A page of `status`. The first page has everything except the services that do not fit.
     pub fn cluster(&self, page: &Page) -> v1::ClusterStatus {
-        let (state, live_status) = (self.state, self.live_status);
+        let state = self.state;
+        let live_status = self.live_status;
         let (services, next) = self.services(page);
         let nodes = state.nodes.values().filter(|_| page.after.is_empty());
         let cluster = state.cluster.as_ref();

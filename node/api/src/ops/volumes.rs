@@ -168,7 +168,8 @@ impl<'a> Volumes<'a> {
     }
 
     fn move_copy(&self, request: &v1::VolumeMoveStatus) -> Result<Prepared, ApiError> {
-        let (service, old) = (&self.service, &request.from);
+        let service = &self.service;
+        let old = &request.from;
         let set = self.state.volumes.sets.get(service);
         let has_copy = |node| set.is_some_and(|set| set.copy_on(node).is_some());
         let from = convert::node(self.state, old)?.id;
@@ -229,8 +230,8 @@ impl<'a> Volumes<'a> {
 
     fn verify(&self) -> Prepared {
         let copies = format!("the copies of the volumes of {}", self.service);
-        let (done, unchanged) =
-            (format!("{copies} are being compared"), format!("{copies} are already being compared"));
+        let done = format!("{copies} are being compared");
+        let unchanged = format!("{copies} are already being compared");
         Prepared::new(OperatorCommand::Verify, done, unchanged)
     }
 
@@ -246,7 +247,8 @@ impl<'a> Volumes<'a> {
 
     fn accept_loss(&self, name: &str) -> Result<Prepared, ApiError> {
         self.check_exists()?;
-        let (service, node) = (&self.service, convert::node(self.state, name)?.id);
+        let service = &self.service;
+        let node = convert::node(self.state, name)?.id;
         let set = self.state.volumes.sets.get(service);
         let is_primary = self.state.volume_placement(service).is_some_and(|it| it.node == node);
         let restore = match set.and_then(|set| set.restoring_node()) {
@@ -270,7 +272,8 @@ impl<'a> Volumes<'a> {
         &self,
         v1::VolumeImportStatus { node: name, source }: v1::VolumeImportStatus,
     ) -> Result<Prepared, ApiError> {
-        let (service, volume) = (&self.service, self.required_volume()?);
+        let service = &self.service;
+        let volume = self.required_volume()?;
         let message = format!(
             "volume {service}/{volume} will be filled from {source} on {name} when service {service} first starts"
         );
@@ -288,7 +291,8 @@ impl<'a> Volumes<'a> {
 
     fn remove(&self) -> Result<Prepared, ApiError> {
         self.check_exists()?;
-        let (service, names) = (&self.service, self.names());
+        let service = &self.service;
+        let names = self.names();
         if self.volume.is_some() && names.len() > 1 {
             let names: Vec<&str> = names.into_iter().map(VolumeName::as_str).collect();
             let why = format!(
@@ -323,7 +327,9 @@ pub(super) fn explain_creation(state: &State, specs: &[ServiceSpec], items: &mut
             && item.reason == WAITING_FOR_HOSTS
             && gets_volumes(&item.service)
         {
-            (item.action, item.reason, item.refusals) = (ItemAction::Start, reason.to_owned(), Vec::new());
+            item.action = ItemAction::Start;
+            item.reason = reason.to_owned();
+            item.refusals = Vec::new();
         }
     }
 }

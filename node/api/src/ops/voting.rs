@@ -21,8 +21,8 @@ impl Operations {
                 ApiError::Invalid(format!("voters: {:?} is not one of auto, 1, 3, 5 and 7", request.count))
             };
             let count = VoterCount::parse(&request.count).ok_or_else(invalid)?;
-            let (command, done) =
-                (Command::Voting(VotingCommand::SetCount(count)), format!("voters = {count}"));
+            let command = Command::Voting(VotingCommand::SetCount(count));
+            let done = format!("voters = {count}");
             self.act(context, request.request, command, done.clone(), done).await
         })
         .await

@@ -41,7 +41,8 @@ impl Operations {
         let permit = self.stream_permit()?;
         // Read before subscribing: the events up to this revision are in the history, and may not arrive live.
         let applied = self.state().revision.0;
-        let (live, skips) = (self.handles.published.events.subscribe(), self.handles.history.skips());
+        let live = self.handles.published.events.subscribe();
+        let skips = self.handles.history.skips();
         let handles = self.handles.clone();
         let services = request.service.iter().chain(&request.services).cloned().collect();
         let nodes = request.node.iter().chain(&request.nodes).cloned().collect();
@@ -87,7 +88,8 @@ impl Watcher {
         if follow && since_revision == 0 && since_ms.is_none() {
             return Ok(());
         }
-        let (services, nodes) = (self.services.clone(), self.nodes.clone());
+        let services = self.services.clone();
+        let nodes = self.nodes.clone();
         let limit = limit.unwrap_or(DEFAULT_LIMIT).min(MAX_LIMIT);
         let query = Query { after_revision: Some(since_revision), since_ms, services, nodes, limit };
         let Some(newest) = self.handles.history.query(query).await else { return self.interrupt().await };
@@ -172,7 +174,8 @@ impl Watcher {
 
     /// Creates the notice for a gap. Its cursor is the end of the gap, so a reader that resumes there gets no second notice.
     fn notice(&self, gap: Gap) -> v1::Event {
-        let (first, (last, seq)) = (gap.first.max(self.cursor.0), gap.end());
+        let first = gap.first.max(self.cursor.0);
+        let (last, seq) = gap.end();
         let agent = &self.handles.name;
         let fields = [("agent", agent.to_string()), ("first", first.to_string()), ("last", last.to_string())];
         v1::Event {

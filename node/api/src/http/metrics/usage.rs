@@ -18,7 +18,8 @@ pub(super) async fn render(handles: &Handles) -> String {
     let mut all = handles.resource_usage(None, MEASURE_TIMEOUT).await;
     // Of two placements of one instance, the newer one is exported.
     all.sort_by_key(|usage| usage.generation);
-    let (mut host, mut instances) = (Series::new(), Series::new());
+    let mut host = Series::new();
+    let mut instances = Series::new();
     let node = &handles.name;
     for usage in &all {
         match usage.instance.split_once('/') {

@@ -85,7 +85,8 @@ impl Operations {
             recordable: state.has_features(features::LEVEL_9_BACKUPS),
         };
         Ok(self.stream(permit, CHUNKS_AHEAD, move |out| async move {
-            let (mut rest, mut chunk) = (Bytes::from(file), first);
+            let mut rest = Bytes::from(file);
+            let mut chunk = first;
             while out.send_timeout(Ok(chunk), STALL_TIMEOUT).await.is_ok() && !rest.is_empty() {
                 chunk = v1::SnapshotChunk {
                     data: rest.split_to(CHUNK_BYTES.min(rest.len())),

@@ -46,7 +46,8 @@ fn remedy(state: &State, hold: &FenceHold, now: Timestamp) -> String {
 }
 
 fn broken(plug: &Plug<'_>) -> Option<v1::Problem> {
-    let (device, node) = (&plug.device.config.name, &plug.node.name);
+    let device = &plug.device.config.name;
+    let node = &plug.node.name;
     let test = format!("'musterctl node fence {node} --test --device {device}'");
     let message = match (plug.state, plug.failure) {
         (PlugState::Refuted, _) => format!(

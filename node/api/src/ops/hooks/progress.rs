@@ -90,7 +90,8 @@ impl Progress {
     /// Ends a failure if the state has a later delivery, which can only be that of `hook test`.
     pub fn adopt_test(&mut self, last_delivery: Option<Timestamp>) {
         if last_delivery > self.last_delivery {
-            (self.last_delivery, self.failure) = (last_delivery, None);
+            self.last_delivery = last_delivery;
+            self.failure = None;
         }
     }
 
@@ -101,7 +102,8 @@ impl Progress {
 
     pub fn into_command(self, hook: &Hook, gave_up: Option<String>) -> Command {
         let Self { cursor, last_delivery, failure } = self;
-        let (name, created) = (hook.config.name.clone(), hook.created);
+        let name = hook.config.name.clone();
+        let created = hook.created;
         Command::Hook(HookCommand::Progress { name, created, cursor, last_delivery, failure, gave_up })
     }
 }

@@ -93,11 +93,13 @@ impl Worker {
             let attempt = sender.send(&delivery).await;
             self.log(&delivery, &attempt);
             let result = if attempt.delivered { Ok(()) } else { Err(shortened(attempt.summary.clone())) };
-            let (mut progress, now) = (self.current_progress(), self.handles.proposer.now(&self.state()));
+            let mut progress = self.current_progress();
+            let now = self.handles.proposer.now(&self.state());
             let next = progress.after_attempt(pending, result, self.hook.config.retry_for, now);
             if next == Next::Abandon {
                 // The cursor passes the event only together with the report.
-                let (kind, cursor) = (&delivery.event.kind, &delivery.event.cursor);
+                let kind = &delivery.event.kind;
+                let cursor = &delivery.event.cursor;
                 let report =
                     shortened(format!("event {cursor} ({kind}) was not delivered: {}", attempt.summary));
                 while !self.record(progress.clone(), Some(report.clone())).await {
@@ -130,7 +132,8 @@ impl Worker {
 
     /// Writes each change of the progress to the log, after a delay that batches further ones.
     async fn record_progress(&self) {
-        let (mut changes, mut recorded) = (self.progress.subscribe(), Progress::of(&self.hook));
+        let mut changes = self.progress.subscribe();
+        let mut recorded = Progress::of(&self.hook);
         while changes.wait_for(|progress| *progress != recorded).await.is_ok() {
             let attempted = async { drop(changes.wait_for(|now| now.has_attempts_since(&recorded)).await) };
             let _timed_out = timeout(EXCLUDED_RECORD_DELAY, attempted).await;

@@ -55,7 +55,9 @@ impl Operations {
         request: v1::RejoinRequest,
     ) -> Result<v1::JoinReply, ApiError> {
         let join = v1::JoinRequest { returning: None, ..convert::required(request.join.clone(), "join")? };
-        let (state, id, hash) = (self.state(), request_of(&join), token::hash(&join.token));
+        let state = self.state();
+        let id = request_of(&join);
+        let hash = token::hash(&join.token);
         if !state.clients.knows(id) {
             state.check_token(&hash)?;
         }

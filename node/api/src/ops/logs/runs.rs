@@ -94,7 +94,8 @@ impl Reader {
         let Some(node) = self.handles.published.state.borrow().node_named(&name).map(|node| node.id) else {
             return Err(ApiError::Unreachable { node: name, why: "it has left the cluster".to_owned() });
         };
-        let (generation, after) = (attempt.generation.0, self.positions_of(&name));
+        let generation = attempt.generation.0;
+        let after = self.positions_of(&name);
         let request = v1::LogsRequest { run: 0, generation, follow, after, ..self.request.clone() };
         let reader = Self { request, ..self.clone() };
         if node == self.handles.me { reader.read_local().await } else { reader.read_remote(node, name).await }
@@ -102,7 +103,8 @@ impl Reader {
 
     /// Sends a line of Muster's own. It belongs to no task.
     pub(super) async fn send_notice(&self, node: &str, text: &str) {
-        let (node, instance) = (node.to_owned(), format!("{}/0", self.service));
+        let node = node.to_owned();
+        let instance = format!("{}/0", self.service);
         let line = format!("[muster: {text}]").into_bytes().into();
         let _gone = self.out.send(Ok(v1::LogLine { node, instance, line, ..v1::LogLine::default() })).await;
     }

@@ -23,8 +23,8 @@ pub(super) fn prepare(
             let is_check_only = start.check_only;
             let to = Box::new(target(state, service, start)?);
             let done = if is_check_only { "is being checked for an upgrade" } else { "is being upgraded" };
-            let (done, unchanged) =
-                (format!("{done} to {}", to.name()), format!("already has an upgrade to {}", to.name()));
+            let done = format!("{done} to {}", to.name());
+            let unchanged = format!("already has an upgrade to {}", to.name());
             (UpgradeRequest::Start { to, is_check_only }, done, unchanged)
         }
         Request::RollBack(accept_loss) => (

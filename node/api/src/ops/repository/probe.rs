@@ -55,7 +55,9 @@ impl Operations {
         access: Access,
         store: Option<v1::StoreSettings>,
     ) -> Result<(), ApiError> {
-        let (me, url, token) = (self.handles.me, access.location.url.clone(), keys::random_text()?);
+        let me = self.handles.me;
+        let url = access.location.url.clone();
+        let token = keys::random_text()?;
         let deadline = clock::monotonic() + context.timeout.saturating_sub(RESERVE);
         let remaining = || context.within(deadline.saturating_duration_since(clock::monotonic()));
         let own = self.probe_here(&remaining(), access.clone(), token.clone(), true).await;

@@ -32,7 +32,8 @@ impl Operations {
         let has_kit = matches!(&request.act, Some(Act::Start(start)) if start.kit.is_some());
         // A kit makes the hosts use another store, as `backup enable` does.
         if has_kit && matches!(context.principal.role(), ActorRole::User(role) if role < UserRole::Admin) {
-            let (caller, needs) = (context.principal.to_string(), Needs::Admin.in_words());
+            let caller = context.principal.to_string();
+            let needs = Needs::Admin.in_words();
             return Err(ApiError::NotAllowed { caller, needs }.into());
         }
         self.state().require_features(features::LEVEL_17_REPOSITORY)?;
@@ -47,7 +48,8 @@ impl Operations {
         context: &CallContext,
         request: v1::RestoreServiceRequest,
     ) -> Result<v1::RestoreServiceReply, ApiError> {
-        let (id, name) = (request.request, convert::service_name(&request.service)?);
+        let id = request.request;
+        let name = convert::service_name(&request.service)?;
         let act = convert::required(request.act, "act")?;
         let copy = match &act {
             Act::Start(start) if !start.copy_name.is_empty() => {
@@ -164,7 +166,8 @@ fn plan(
     // A rehearsal copy of a cluster has no repository, so it repeats a failed restore from the same source.
     let last = state.data_backups.restores.get(name).filter(|it| it.lacks_data && !it.source.is_foreign);
     if let (Some(last), None, None) = (last, copy, &state.data_backups.repository) {
-        let (source, to) = (last.source.clone(), start.to_ms.map(Timestamp));
+        let source = last.source.clone();
+        let to = start.to_ms.map(Timestamp);
         return Ok(RestoreRequest::Start { source, to, accept_loss: start.accept_loss, copy: None });
     }
     let (backups, location) = match (foreign, &state.data_backups.repository) {

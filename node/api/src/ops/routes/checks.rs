@@ -46,7 +46,8 @@ pub(in crate::ops) fn new_routes(
     now: Timestamp,
     read: impl Fn(&SecretName) -> Option<Parsed>,
 ) -> Result<(), Refusal> {
-    let (existing, mut secrets) = (state.routed_hosts(), BTreeMap::new());
+    let existing = state.routed_hosts();
+    let mut secrets = BTreeMap::new();
     for route in specs.iter().flat_map(ServiceSpec::routes) {
         let CertificateSource::Secret(name) = route.certificate else { continue };
         if existing.get(route.host) == Some(&route.certificate) {
@@ -93,7 +94,8 @@ pub(in crate::ops) fn new_value(
             why: format!("service {} uses secret {name} for basic_auth, but {cause}", route.service.name),
         })?;
     }
-    let (source, mut parsed) = (CertificateSource::Secret(name.clone()), None);
+    let source = CertificateSource::Secret(name.clone());
+    let mut parsed = None;
     for route in state.routes().filter(|route| *route.certificate == source) {
         let parsed = parsed.get_or_insert_with(|| SuppliedCertificate::parse(value));
         check(parsed, route.host, now).map_err(|cause| Refusal::InvalidSetting {

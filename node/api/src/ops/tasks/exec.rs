@@ -86,7 +86,8 @@ impl Operations {
         if !order.on_host && is_container(&state, &id, placement.generation) == Some(true) {
             check_enters_containers(&state, node)?;
         }
-        let (index, task) = (Some(id.slot.index), id.task.to_string());
+        let index = Some(id.slot.index);
+        let task = id.task.to_string();
         let there = v1::ExecOrder { index, task, local_only: true, ..order };
         self.exec_remote(context, &state, node, there, input_stream).await
     }
@@ -192,7 +193,8 @@ fn only_task(state: &State, selector: &TaskSelector) -> Result<TaskName, ApiErro
         return Ok(only.name.clone());
     }
     let names: Vec<&str> = tasks.iter().map(|task| task.name.as_str()).collect();
-    let (service, names) = (&selector.service, names.join(", "));
+    let service = &selector.service;
+    let names = names.join(", ");
     Err(ApiError::Invalid(format!("service {service} has the tasks {names}: specify one with --task")))
 }
 

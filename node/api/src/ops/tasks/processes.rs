@@ -25,7 +25,8 @@ impl Operations {
     ) -> OpResult<v1::ListProcessesReply> {
         let selector =
             request.node.is_empty().then(|| TaskSelector::read(&request.service, None, "")).transpose()?;
-        let (selector, measure) = (selector.as_ref(), request.measure);
+        let selector = selector.as_ref();
+        let measure = request.measure;
         if request.local_only {
             return Ok(self.local_reply(selector, measure).await);
         }
@@ -45,7 +46,9 @@ impl Operations {
         let requests = [v1::ListProcessesRequest { local_only: true, ..request }];
         let context = context.within(LIST_TIMEOUT);
         let query = |node: NodeId| {
-            let (context, state, requests) = (&context, &state, &requests);
+            let context = &context;
+            let state = &state;
+            let requests = &requests;
             async move {
                 if node == self.handles.me {
                     return Ok(vec![self.local_reply(selector, measure).await]);

@@ -22,7 +22,8 @@ impl Operations {
         context.summarize(&request);
         let mut selector = TaskSelector::read(&request.service, request.index, &request.task)?;
         let unknown = || ApiError::Invalid(format!("there is no signal '{}'", request.signal));
-        let (number, to_all) = (signal_number(&request.signal).ok_or_else(unknown)?, request.all_processes);
+        let number = signal_number(&request.signal).ok_or_else(unknown)?;
+        let to_all = request.all_processes;
         let state = if request.local_only { self.state() } else { self.find(context, &selector).await? };
         let is_supported = DATABASE_SIGNALS.into_iter().any(|name| signal_number(name) == Some(number));
         if let Some(task) =

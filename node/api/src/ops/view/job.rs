@@ -74,11 +74,16 @@ impl View<'_> {
             None => ServiceState::Idle,
             Some(run) if run.open_attempt().is_some() => {
                 if let Some(obstacle) = self.obstacle(&service.spec.name) {
-                    (status.wanted, status.running, status.healthy) = (1, 0, 0);
-                    (status.state, status.reason) = (ServiceState::Starting.to_string(), obstacle);
+                    status.wanted = 1;
+                    status.running = 0;
+                    status.healthy = 0;
+                    status.state = ServiceState::Starting.to_string();
+                    status.reason = obstacle;
                     return;
                 }
-                (status.wanted, status.running, status.healthy) = (1, 1, 1);
+                status.wanted = 1;
+                status.running = 1;
+                status.healthy = 1;
                 ServiceState::Running
             }
             Some(run) if self.waited(job, run) < UNPLACED_AFTER => ServiceState::Queued,

@@ -48,8 +48,8 @@ impl View<'_> {
     /// `None` unless this node leads, because only the leader sees the guards' reports.
     pub(super) fn lease_state(&self, session: &Session) -> Option<LeaseState> {
         let health = self.live_status.healths.get(&session.id)?;
-        let (terms, wanted) =
-            (session.current_terms(), LeaseTiming::from(self.state.cluster.as_ref()?.timing));
+        let terms = session.current_terms();
+        let wanted = LeaseTiming::from(self.state.cluster.as_ref()?.timing);
         let is_unchanged = session.terms.is_none() && terms.timing == wanted;
         Some(match health.guard.map(|guard| guard.lease) {
             _ if is_unchanged => LeaseState::Current,
@@ -74,7 +74,8 @@ impl View<'_> {
     pub(super) fn lease_problems(&self) -> Vec<v1::Problem> {
         let paused = self.pause().map(|pause| {
             let why = if pause.reason.is_empty() { String::new() } else { format!(" ({})", pause.reason) };
-            let (until, replaced) = (UtcTime(pause.until_ms), UtcTime(pause.replace_after_ms));
+            let until = UtcTime(pause.until_ms);
+            let replaced = UtcTime(pause.replace_after_ms);
             let message = format!(
                 "the cluster is paused until {until}{why}: a host that fails is not replaced before {replaced}; end the \
                  pause with 'musterctl cluster resume'"

@@ -106,7 +106,8 @@ impl View<'_> {
     }
 
     fn reboot_wait(&self, node: &Node) -> Option<v1::RebootWait> {
-        let (state, now) = (self.state, self.live_status.now);
+        let state = self.state;
+        let now = self.live_status.now;
         let request = node.reboot.filter(|_| state.reboot_stage(node, now) == Some(RebootStage::Waiting))?;
         let obstacles = self.reboot_obstacles.get_or_init(|| state.reboot_obstacles(now));
         Some(v1::RebootWait {

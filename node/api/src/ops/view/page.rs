@@ -32,7 +32,8 @@ impl Page {
         all: impl Iterator<Item = N>,
         show: impl Fn(&N) -> M,
     ) -> (Vec<M>, String) {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         let mut last = String::new();
         for name in all {
             if self.bytes.is_some_and(|most| bytes >= most) {

@@ -90,7 +90,8 @@ impl View<'_> {
 
     fn blocked_stops(&self) -> impl Iterator<Item = v1::Problem> + '_ {
         scheduler::blocked_stops(self.state, self.live_status.now).into_iter().map(|stop| {
-            let (slot, node) = (&stop.slot, self.state.name_of(stop.node));
+            let slot = &stop.slot;
+            let node = self.state.name_of(stop.node);
             let message = format!("{slot} on {node} cannot be stopped ({}): {}", stop.purpose, stop.reason);
             v1::Problem {
                 service: slot.service.to_string(),

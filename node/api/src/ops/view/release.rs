@@ -11,7 +11,8 @@ use super::View;
 impl View<'_> {
     /// Adapts the status of a service whose version waits for a release command, or was reverted because its own has failed.
     pub(super) fn consider_release(&self, service: &Service, status: &mut v1::ServiceStatus) {
-        let (name, wait) = (&service.spec.name, service.progress.release.as_ref());
+        let name = &service.spec.name;
+        let wait = service.progress.release.as_ref();
         if wait.is_none() && !matches!(service.progress.halt, Some(Halt::Reverted(_))) {
             return;
         }
@@ -34,10 +35,12 @@ impl View<'_> {
         }
 
         if status.state() == ServiceState::Unplaced && service.is_held_for_release() {
-            (status.state, status.reason) = (ServiceState::Starting.to_string(), message.clone());
+            status.state = ServiceState::Starting.to_string();
+            status.reason = message.clone();
         }
         if let Some(rollout) = &mut status.rollout_status {
-            (rollout.state, rollout.message) = (RolloutState::Running.to_string(), message);
+            rollout.state = RolloutState::Running.to_string();
+            rollout.message = message;
         }
     }
 }

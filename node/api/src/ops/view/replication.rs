@@ -36,7 +36,8 @@ impl<'a> View<'a> {
     pub(super) fn replication_problems(&self) -> impl Iterator<Item = v1::Problem> + '_ {
         let services = self.state.replica_sets.keys().filter_map(|name| self.state.services.get(name));
         let of_service = |service: &Service| {
-            let (status, assessment) = (self.replication(service)?, self.assess(service)?);
+            let status = self.replication(service)?;
+            let assessment = self.assess(service)?;
             let mut found = problems::problems(service.spec.name.as_str(), &status, &assessment);
             // A restored copy is temporary, and needs no standby.
             if self.state.data_backups.restores.get(&service.spec.name).is_some_and(|restore| restore.is_copy)
@@ -80,7 +81,8 @@ impl<'a> View<'a> {
     /// Returns `None` if the service is not promotable.
     pub(super) fn replication(&self, service: &Service) -> Option<v1::ReplicationStatus> {
         let assessment = self.assess(service)?;
-        let (set, outage) = (assessment.set, self.primary_outage(&service.spec, &assessment));
+        let set = assessment.set;
+        let outage = self.primary_outage(&service.spec, &assessment);
         let primary = set.primary().map(|primary| primary.member).filter(|_| outage.is_none());
         let is_serving = outage.is_none() && assessment.open_primary().is_some();
         let is_stopping = set.primary().is_some_and(|primary| primary.is_stopping);
@@ -186,7 +188,8 @@ impl<'a> View<'a> {
         id: MemberId,
         member: &Member,
     ) -> v1::ReplicaStatus {
-        let (set, context) = (assessment.set, &assessment.context);
+        let set = assessment.set;
+        let context = &assessment.context;
         let has_stopped = set.is_primary(id) && primary.is_none();
         let report = assessment.report(id).filter(|_| !has_stopped);
         let is_placed = context.hosts.get(&id).is_some_and(|host| host.placement.is_some());
@@ -202,7 +205,8 @@ impl<'a> View<'a> {
             let timeline = at.timeline;
             format!("its log ends on timeline {timeline}, which Muster did not start, so it does not count in elections")
         });
-        let (delay, now) = (member.read_only.unwrap_or_default(), self.live_status.now);
+        let delay = member.read_only.unwrap_or_default();
+        let now = self.live_status.now;
         let delayed_since = report
             .and_then(|report| report.delayed_since)
             .filter(|_| set.is_delayed(id) && !assessment.is_stale(id));

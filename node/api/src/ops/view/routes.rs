@@ -51,7 +51,8 @@ impl View<'_> {
             request.services.is_empty()
                 || request.services.iter().any(|name| name == service.spec.name.as_str())
         };
-        let (mut routes, addresses) = (Vec::new(), self.site_addresses());
+        let mut routes = Vec::new();
+        let addresses = self.site_addresses();
         for service in self.state.services.values().filter(|service| is_selected(service)) {
             for port in service.spec.named_ports.iter().filter(|port| port.route.is_some()) {
                 let ready = self.ready_instances(service, &port.name);
@@ -230,7 +231,8 @@ impl View<'_> {
             (RouteState::Ready, _) => address_state(service, addresses),
             other => other,
         };
-        (status.state, status.reason) = (state.to_string(), reason.to_owned());
+        status.state = state.to_string();
+        status.reason = reason.to_owned();
         note_unenforced(&mut status, &self.unenforcing(service, route, nodes));
         status
     }
@@ -242,8 +244,8 @@ impl View<'_> {
             declared.state(),
             CertificateState::Missing | CertificateState::Pending | CertificateState::Expired
         );
-        let (own, names) =
-            (self.state.certificate_of(host, source), self.state.certificates_of(host, source));
+        let own = self.state.certificate_of(host, source);
+        let names = self.state.certificates_of(host, source);
         let mut others = names.iter().take_while(|name| is_unusable || Some(*name) != own.as_ref());
         let fallback = others.find_map(|name| {
             let (_, parsed) = self.live_status.supplied.get(name)?;

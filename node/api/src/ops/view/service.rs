@@ -142,7 +142,8 @@ impl View<'_> {
 
     /// Why a declared read-only standby has no instance.
     fn missing_read_only_standby(&self, name: &ServiceName) -> Option<String> {
-        let (service, set) = (self.state.services.get(name)?, self.state.replica_sets.get(name)?);
+        let service = self.state.services.get(name)?;
+        let set = self.state.replica_sets.get(name)?;
         service.spec.read_only_standbys.keys().find_map(|node| {
             let cause = match self.state.node_named(node.as_str()) {
                 None => "that node is not in the cluster".to_owned(),
@@ -204,7 +205,8 @@ impl View<'_> {
         if slot.current().is_some_and(|p| self.is_over(service, p).is_some()) {
             return None;
         }
-        let (count, node) = (crashes.count, self.state.name_of(crashes.node));
+        let count = crashes.count;
+        let node = self.state.name_of(crashes.node);
         Some(format!("{id} keeps failing ({count} times, last on {node}): {}", crashes.message))
     }
 

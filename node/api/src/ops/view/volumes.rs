@@ -173,7 +173,8 @@ impl View<'_> {
     }
 
     fn volume_copy(&self, service: &ServiceName, set: &VolumeSet, copy: &VolumeCopy) -> v1::VolumeCopyStatus {
-        let (node, report) = (copy.id.node, self.copy_report(copy));
+        let node = copy.id.node;
+        let report = self.copy_report(copy);
         let state = copy_state(set, copy, report, self.is_reporting(node));
         let role = match report {
             Some(report) if report.seen.is_primary => CopyRole::Primary,

@@ -63,7 +63,8 @@ impl View<'_> {
     /// The difference between the voters and settings that an operator has made.
     fn mismatch(&self) -> Option<String> {
         let state = self.state;
-        let (voters, target) = (state.membership.voters().len(), state.target_voters());
+        let voters = state.membership.voters().len();
+        let target = state.target_voters();
         if state.voting.count.is_some() && voters != target {
             return Some(format!("the cluster has {voters} of {target} configured voters"));
         }

@@ -36,7 +36,8 @@ impl Strings {
             return Self::default();
         };
         let timing = state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing);
-        let (timeouts, hosts) = (Timeouts::of(timing), BTreeSet::from_iter(hosts));
+        let timeouts = Timeouts::of(timing);
+        let hosts = BTreeSet::from_iter(hosts);
         // PostgreSQL does not understand the PROXY protocol.
         let published = spec
             .named_ports
@@ -97,7 +98,8 @@ impl Timeouts {
         if hosts.is_empty() {
             return String::new();
         }
-        let (hosts, seconds) = (Vec::from_iter(hosts.iter().map(String::as_str)).join(","), self.seconds());
+        let hosts = Vec::from_iter(hosts.iter().map(String::as_str)).join(",");
+        let seconds = self.seconds();
         let idle = seconds / 2;
         format!(
             "host={hosts} port={port} target_session_attrs=read-write connect_timeout={seconds} keepalives_idle={idle} \

@@ -63,8 +63,8 @@ fn of_service(
     assessment: &Assessment<'_>,
 ) -> Vec<v1::Problem> {
     let v1::ReplicationStatus { confirmed_by, declared_confirmed_by: declared, obstacle, .. } = replication;
-    let (is_serving, see) =
-        (replication.state() == ReplicationState::Serving, format!("see 'musterctl service show {name}'"));
+    let is_serving = replication.state() == ReplicationState::Serving;
+    let see = format!("see 'musterctl service show {name}'");
     let mut found = Vec::new();
     if !is_serving {
         found.push(problem(kind::NO_PRIMARY, name, format!("service {name} has no primary: {obstacle}")));

@@ -28,7 +28,9 @@ pub(super) fn lag_seconds(assessment: &Assessment<'_>, id: MemberId) -> Option<u
 
 /// One problem for each standby that misses the `rpo`.
 pub(super) fn problems(state: &State, spec: &ServiceSpec, assessment: &Assessment<'_>) -> Vec<v1::Problem> {
-    let (set, context, name) = (assessment.set, &assessment.context, &spec.name);
+    let set = assessment.set;
+    let context = &assessment.context;
+    let name = &spec.name;
     let (Some(rpo), Some(primary), Some(_)) = (spec.rpo, set.primary(), lags(assessment)) else {
         return Vec::new();
     };

@@ -19,7 +19,8 @@ fn listed<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
 }
 
 pub(super) fn problems(name: &ServiceName, assessment: &Assessment<'_>) -> Vec<v1::Problem> {
-    let (set, context) = (assessment.set, &assessment.context);
+    let set = assessment.set;
+    let context = &assessment.context;
     let problem = |kind: &str, message| v1::Problem {
         kind: kind.to_owned(),
         service: name.to_string(),
@@ -38,7 +39,8 @@ pub(super) fn problems(name: &ServiceName, assessment: &Assessment<'_>) -> Vec<v
     let local = local
         .map(|slots| format!("service {name} would lose {slots} in a failover or switchover: {LOCAL_CAUSE}"));
     let missing = standbys.iter().filter_map(|id| {
-        let (slots, standby) = (listed(set.missing_slots(*id))?, context.name(*id));
+        let slots = listed(set.missing_slots(*id))?;
+        let standby = context.name(*id);
         Some(format!("service {name} would lose {slots} if {standby} were promoted: {MISSING_CAUSE}"))
     });
     let unprotected: Vec<_> = local.into_iter().chain(missing).collect();

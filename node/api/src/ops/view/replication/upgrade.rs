@@ -14,7 +14,8 @@ fn installation(Installation { programs, data, .. }: &Installation) -> v1::Upgra
 
 /// Returns `None` if the service has had no upgrade.
 pub(super) fn status(assessment: &Assessment<'_>, is_serving: bool) -> Option<v1::UpgradeStatus> {
-    let (set, context) = (assessment.set, &assessment.context);
+    let set = assessment.set;
+    let context = &assessment.context;
     let upgrade = set.upgrade.as_ref()?;
     let result = |id| set.upgrade_report(context, id).map_or(UpgradeResult::Running, |report| report.result);
     let primary = assessment.open_primary().filter(|id| is_serving && !assessment.is_stale(*id));

@@ -89,7 +89,8 @@ impl View<'_> {
     fn stranded_addresses(&self) -> Vec<v1::Problem> {
         let stranded = self.site_addresses().into_iter().filter(|address| address.is_stranded);
         let problems = stranded.map(|address| {
-            let (name, node) = (&address.service.spec.name, self.state.name_of(address.node));
+            let name = &address.service.spec.name;
+            let node = self.state.name_of(address.node);
             let effect = if address.is_certain {
                 "it moves once an eligible node has one"
             } else {

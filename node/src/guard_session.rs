@@ -24,7 +24,8 @@ const READ_BYTES: usize = 4096;
 
 /// Returns a client for this host's guard, which is not started if it is missing.
 pub(crate) fn local_guard(config: &Config) -> LocalGuard {
-    let (run_dir, data_dir) = (config.node.run_dir.clone(), config.node.data_dir.clone());
+    let run_dir = config.node.run_dir.clone();
+    let data_dir = config.node.data_dir.clone();
     LocalGuard { run_dir, data_dir, guard_exe: PathBuf::new(), autostart_guard: false }
 }
 

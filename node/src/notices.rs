@@ -33,7 +33,8 @@ pub(crate) fn exchange(
     let request = v1::ExchangeNoticesRequest { notices: notices.into() };
     let tls = Pinned::unverified().inspect_err(|error| tracing::error!(%error, "cannot set up TLS")).ok();
     let call = move |address: String| {
-        let (request, tls) = (request.clone(), tls.clone());
+        let request = request.clone();
+        let tls = tls.clone();
         async move {
             let settings = settings(&address).ok()?.connect_timeout(limit);
             let channel = muster_tls::channel(&settings, SecureConnector::pinned(&tls?, &address));

@@ -179,7 +179,8 @@ impl Autoscaler {
     }
 
     fn finish(&mut self, Finished { service: name, scaler: id, outcome }: Finished) {
-        let (state, now_ms) = (self.state(), self.now_ms());
+        let state = self.state();
+        let now_ms = self.now_ms();
         let Some(scaler) = self.scalers.get_mut(&name).filter(|scaler| scaler.id == id) else { return };
         // Otherwise the next tick replaces the scaler.
         let Some(service) = state.services.get(&name).filter(|service| scaler.serves(service)) else {

@@ -117,7 +117,8 @@ impl Timer {
 
     fn follow(&mut self, state: &State) {
         if clock::monotonic() - self.loaded > RELOAD_INTERVAL {
-            (self.agenda, self.loaded) = (TickQueue::default(), clock::monotonic());
+            self.agenda = TickQueue::default();
+            self.loaded = clock::monotonic();
         }
         if self.agenda.follow(state) {
             // A cursor that was rewound must not be advanced by a reading from before the clocks were corrected.
@@ -180,8 +181,8 @@ impl Timer {
 
     /// The task ends when the state includes the entry, so that the next one is computed from the new cursor.
     fn propose(&mut self, service: ServiceName, firing: Firing) {
-        let (proposer, mut states) =
-            (self.handles.proposer.clone(), self.handles.published.structural_changes.clone());
+        let proposer = self.handles.proposer.clone();
+        let mut states = self.handles.published.structural_changes.clone();
         self.proposing.insert(service.clone());
         self.proposals.spawn(async move {
             match proposer.submit(Command::Job { service: service.clone(), command: JobCommand::Fire(firing) }).await {

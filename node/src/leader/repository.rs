@@ -57,12 +57,14 @@ async fn advance(handles: &Handles) {
 
 async fn save_states(handles: &Handles) {
     // Only the count shows a removal. A new leader does not know its predecessor's, so it saves once, after the failover.
-    let (mut saved_count, mut pause) = (None, Duration::ZERO);
+    let mut saved_count = None;
+    let mut pause = Duration::ZERO;
     sleep(SAVE_PAUSE).await;
     loop {
         let state = poll(handles).await;
         let Some(repository) = writable(handles, &state) else { continue };
-        let ((changed, count), now) = (state.backup_inputs(), handles.proposer.now(&state));
+        let (changed, count) = state.backup_inputs();
+        let now = handles.proposer.now(&state);
         let is_current = repository.state_saved.is_some_and(|(revision, time)| {
             changed <= revision && saved_count == Some(count) && now.since(time) < STATE_INTERVAL
         });
@@ -130,7 +132,8 @@ async fn while_unchanged<T>(handles: &Handles, state: &State, work: impl Future<
     let settings = |state: &State| {
         Some((state.data_backups.enabled()?.since, state.secrets.get(&SecretName::repository())?.revision))
     };
-    let (before, mut states) = (settings(state), handles.published.structural_changes.clone());
+    let before = settings(state);
+    let mut states = handles.published.structural_changes.clone();
     let changed =
         async { drop(states.wait_for(|now| now.revision > state.revision && settings(now) != before).await) };
     tokio::select! {

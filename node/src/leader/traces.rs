@@ -104,7 +104,8 @@ impl Exporter {
         let request = spans::request(&source, &records);
         // The files are read for each request, so that credentials can be replaced without a restart.
         let result = async { Endpoint::load(&self.settings).await?.send(&request).await }.await;
-        let (traces, now) = (u64::try_from(records.len()).unwrap_or(u64::MAX), clock::monotonic());
+        let traces = u64::try_from(records.len()).unwrap_or(u64::MAX);
+        let now = clock::monotonic();
         self.next_check = result.is_err().then_some(now + FAULT_REPORTED_FOR);
         self.handles.traces.send_modify(|status| {
             status.fault = result.as_ref().err().map(ToString::to_string);

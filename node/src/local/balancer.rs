@@ -117,7 +117,8 @@ impl Supervisor {
                 self.has_caught_up |= freshness::has_caught_up(&self.handles);
             }
             // The deadline holds only for a state that is read after it.
-            let (checked, current_until) = (clock::wall_now(), *self.current_until.borrow());
+            let checked = clock::wall_now();
+            let current_until = *self.current_until.borrow();
             let was_current = is_current(&current_until);
             let state = Arc::clone(&states.borrow_and_update());
             let node = state.nodes.get(&self.handles.me);
@@ -189,7 +190,8 @@ impl Supervisor {
     }
 
     fn publish(&mut self, state: &State, goal: &Goal, is_settled: bool) {
-        let (now, processes) = (clock::monotonic(), &self.processes);
+        let now = clock::monotonic();
+        let processes = &self.processes;
         let serving = processes.serving();
         let name = &self.handles.name;
         let findings = serving.map(|report| outliers::Findings::of(report, state, name)).unwrap_or_default();

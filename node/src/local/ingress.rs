@@ -297,7 +297,8 @@ impl Supervisor {
 
     /// Returns the responses of each port, with its recent traffic.
     fn measure(&mut self, report: &Report, now: Instant) -> Vec<ResponseCounts> {
-        let (mut ports, guard) = (responses_by_port(report), self.goal.as_ref().map(|goal| goal.guard));
+        let mut ports = responses_by_port(report);
+        let guard = self.goal.as_ref().map(|goal| goal.guard);
         let times = self.handles.balancer.borrow().response_times.clone();
         let totals = |ResponseCounts { service, port, by_class, .. }: &ResponseCounts| {
             let listener =
@@ -314,7 +315,8 @@ impl Supervisor {
         self.traffic.failing().filter_map(|(service, port)| {
             let service = self.goal.as_ref()?.state.services.get(&ServiceName::new(service).ok()?)?;
             let route = service.spec.routes().find(|route| route.port.name == *port && service.wanted)?;
-            let (node, name) = (&self.handles.name, &service.spec.name);
+            let node = &self.handles.name;
+            let name = &service.spec.name;
             let message = format!(
                 "most requests for {}{} (service {name}) fail with a status from 500 on at the ingress on {node}",
                 route.host, route.path

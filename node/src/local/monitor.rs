@@ -120,7 +120,8 @@ fn record(findings: &Findings, inspection: Inspection, problems: Vec<Problem>) {
 impl Monitor {
     /// Runs until `stop`.
     pub async fn run(self, stop: CancellationToken) {
-        let (findings, links) = (Findings::default(), watch::Sender::new(LinkReport::default()));
+        let findings = Findings::default();
+        let links = watch::Sender::new(LinkReport::default());
         let all = async {
             tokio::join!(
                 self.watch_disk(&findings),
@@ -152,7 +153,8 @@ impl Monitor {
 
     /// Builds the report from the findings, and logs each new problem.
     async fn assemble(&self, findings: &Findings, links: &watch::Sender<LinkReport>) {
-        let (mut changes, mut ingress) = (findings.subscribe(), self.ingress.clone());
+        let mut changes = findings.subscribe();
+        let mut ingress = self.ingress.clone();
         let mut probes = self.components.probes.subscribe();
         let mut new_instances = self.components.new_instances();
         loop {
@@ -186,7 +188,8 @@ impl Monitor {
     /// Keeps the report in the replicated state up to date.
     async fn submit(&self) {
         let mut acknowledged: Option<(Revision, Arc<HostReport>)> = None;
-        let (mut reports, mut examined) = (self.report.subscribe(), Arc::<HostReport>::default());
+        let mut reports = self.report.subscribe();
+        let mut examined = Arc::<HostReport>::default();
         loop {
             // `service apply` waits only briefly to learn that a published port cannot be opened, and waits for routes.
             // A failed probe can start a failover, and a failing instance must stop an update before its next step.
@@ -201,7 +204,8 @@ impl Monitor {
                     || report.problems.difference(&examined.problems).any(is_urgent)
             });
             drop(tokio::time::timeout(TICK, urgent).await);
-            let (state, report) = (self.state(), Arc::clone(&self.report.borrow()));
+            let state = self.state();
+            let report = Arc::clone(&self.report.borrow());
             examined = Arc::clone(&report);
             let report = storable(&state, report);
             // The local state lags behind the acknowledgement if this host's log is stalled.

@@ -8,7 +8,8 @@ use muster_core::state::State;
 use tokio::sync::watch;
 
 pub(super) async fn run(run_dir: PathBuf, mut states: watch::Receiver<Arc<State>>) {
-    let (path, mut written) = (run_dir.join(pause_file::NAME), None);
+    let path = run_dir.join(pause_file::NAME);
+    let mut written = None;
     loop {
         let until = states.borrow_and_update().pause.as_ref().map(|pause| pause.window.until);
         // Without a pause, the file is needed only to end an earlier one.

@@ -40,7 +40,8 @@ pub(super) async fn keep(directory: PathBuf, raft: RaftHandle, previous: watch::
         if records == RECORDS_UNTIL_RECOVERED {
             previous.send_replace(None);
         }
-        let (directory, at) = (directory.clone(), clock::wall_now().minus(age));
+        let directory = directory.clone();
+        let at = clock::wall_now().minus(age);
         // The monitor reports a full or failed disk.
         let _written = blocking::run(move || write(&directory, at)).await;
     }

@@ -97,7 +97,8 @@ pub(super) async fn on_this_host(
             autostart_guard: options.autostart_guard,
         }),
         incoming: Box::new({
-            let (live, rejections) = (live.clone(), rejections.clone());
+            let live = live.clone();
+            let rejections = rejections.clone();
             let runtime = raft_runtime.clone();
             move |state, stop| {
                 // A socket wakes the runtime that accepted it.

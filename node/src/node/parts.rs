@@ -100,9 +100,11 @@ impl Parts {
         running: &CancellationToken,
         tasks: &TaskTracker,
     ) -> Result<Started, NodeError> {
-        let (me, state) = (self.origin.me, self.published.state.clone());
+        let me = self.origin.me;
+        let state = self.published.state.clone();
         let peers = Peers::new(self.address_book.clone(), node_io.agent_dialer);
-        let (rejections, recorder) = (node_io.rejections, Recorder::default());
+        let rejections = node_io.rejections;
+        let recorder = Recorder::default();
         let name = self.origin.identity.node_name.as_str();
         let leader_view = LeaderView::new(me, self.raft.clone(), state.clone());
         let proposer =
@@ -112,7 +114,8 @@ impl Parts {
         let followers = Followers::default();
         let controller =
             self.controller_options(&proposer, &peers, &followers, fenced, healths, node_io.planner);
-        let (stalled, report) = (controller.stalled.subscribe(), watch::Sender::default());
+        let stalled = controller.stalled.subscribe();
+        let report = watch::Sender::default();
         tasks.spawn(muster_controller::run(controller, running.clone()));
         let (is_in_touch, in_touch) = watch::channel(false);
         let handles = Handles {
@@ -250,7 +253,8 @@ impl Parts {
         leader_view: LeaderView,
         is_in_touch: watch::Sender<bool>,
     ) -> follow::Follower {
-        let (me, state) = (self.origin.me, self.published.structural_changes.clone());
+        let me = self.origin.me;
+        let state = self.published.structural_changes.clone();
         let mut own_sender = sender(&state.borrow(), me);
         own_sender.cluster_id = self.origin.cluster.0.to_be_bytes().to_vec().into();
         own_sender.incarnation = self.origin.incarnation.0;
@@ -312,11 +316,15 @@ impl Parts {
                 token,
                 store: self.store.clone(),
             };
-            let (raft, proposer, state) = (self.raft.clone(), proposer.clone(), self.published.state.clone());
+            let raft = self.raft.clone();
+            let proposer = proposer.clone();
+            let state = self.published.state.clone();
             tasks.spawn(registration::bootstrap(bootstrap, raft, proposer, state, running.clone()));
         } else {
             // The start that created the cluster may have been interrupted.
-            let (store, proposer, stop) = (self.store.clone(), proposer.clone(), running.clone());
+            let store = self.store.clone();
+            let proposer = proposer.clone();
+            let stop = running.clone();
             let state = self.published.state.clone();
             tasks.spawn(async move {
                 tokio::select! {

@@ -151,7 +151,8 @@ async fn submit_until_applied(
     submit: impl Submit,
     stop: CancellationToken,
 ) {
-    let (mut answered, mut pause) = (None, PAUSE);
+    let mut answered = None;
+    let mut pause = PAUSE;
     loop {
         let command = wanted(&state.borrow_and_update());
         let is_repeated = command.is_some() && command == answered;

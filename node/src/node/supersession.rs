@@ -22,7 +22,8 @@ const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Refuses to start if the directory is marked, or if a peer returns a notice. Runs before the agent votes or acknowledges.
 pub(super) async fn check_at_start(config: &Config, origin: &Origin) -> Result<(), NodeError> {
-    let (data_dir, guard) = (&config.node.data_dir, guard_session::local_guard(config));
+    let data_dir = &config.node.data_dir;
+    let guard = guard_session::local_guard(config);
     if let Some(superseded) = Superseded::read(data_dir)? {
         end_session(&guard).await;
         return Err(NodeError::Superseded(superseded));

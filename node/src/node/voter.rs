@@ -107,9 +107,10 @@ impl Supervisor {
     }
 
     pub(super) async fn run(mut self, handles: Handles) {
-        let (mut standing, mut states) =
-            (self.voter.standing(), handles.published.structural_changes.clone());
-        let (voter, raft) = (self.voter.clone(), handles.raft.clone());
+        let mut standing = self.voter.standing();
+        let mut states = handles.published.structural_changes.clone();
+        let voter = self.voter.clone();
+        let raft = handles.raft.clone();
         let _catching_up = AbortOnDropHandle::new(tokio::spawn(async move {
             let mut standing = voter.standing();
             if standing.wait_for(|standing| standing.is_inherited).await.is_ok() {
@@ -170,7 +171,8 @@ impl Supervisor {
                 Ok(RETRY_AFTER)
             }
             Place::Process => {
-                let (voter, own) = (self.voter.clone(), self.setup.clone());
+                let voter = self.voter.clone();
+                let own = self.setup.clone();
                 let agent_age = clock::monotonic() - self.started;
                 let can_upgrade = agent.can_run_voter() && !voter.standing().borrow().is_inherited;
                 let is_outdated = uses_replaced_library(agent).await;
@@ -196,7 +198,8 @@ impl Supervisor {
     /// Attaches to the process, or starts a new boot in the agent if there is none.
     async fn find(&mut self) -> Result<(), StepError> {
         self.forwarding = None;
-        let (voter, socket) = (self.voter.clone(), self.socket.clone());
+        let voter = self.voter.clone();
+        let socket = self.socket.clone();
         let attaching =
             blocking::run(move || Connection::open(&socket)?.map_or(Ok(false), |it| voter.attach(it)));
         let attached = attaching.await.unwrap_or_else(|panic| Err(io::Error::other(panic)));
@@ -243,7 +246,8 @@ impl Supervisor {
         let connection =
             timeout(LISTEN_WITHIN, listening).await.map_err(|late| StepError::Move(late.into()))??;
         let Some(thread) = self.thread.take() else { return Ok(()) };
-        let (voter, setup) = (self.voter.clone(), self.setup.clone());
+        let voter = self.voter.clone();
+        let setup = self.setup.clone();
         let moved = blocking::run(move || voter.move_to_process(thread, connection, setup)).await;
         moved.unwrap_or_else(|panic| Err(io::Error::other(panic))).map_err(StepError::Move)?;
         tracing::info!("the voter process acknowledges heartbeats");
@@ -257,7 +261,8 @@ impl Supervisor {
 
     fn forward_fenced(&self) -> io::Result<AbortOnDropHandle<()>> {
         let stream = Connection::open(&self.socket)?.ok_or(io::ErrorKind::NotFound)?.subscribe()?;
-        let (mut stream, fenced) = (tokio::net::UnixStream::from_std(stream)?, self.fenced.clone());
+        let mut stream = tokio::net::UnixStream::from_std(stream)?;
+        let fenced = self.fenced.clone();
         Ok(AbortOnDropHandle::new(tokio::spawn(async move {
             while let Ok(session) = stream.read_u64().await {
                 // The guard repeats `Fenced` every heartbeat period.
@@ -267,7 +272,8 @@ impl Supervisor {
     }
 
     fn report(&mut self, error: Option<StepError>, is_wanted: bool, handles: &Handles) {
-        let (now, place) = (clock::monotonic(), self.voter.standing().borrow().place);
+        let now = clock::monotonic();
+        let place = self.voter.standing().borrow().place;
         let is_crash_looping = self
             .last_start
             .is_some_and(|(at, pause)| pause >= PROBLEM_AFTER && now - at < pause + PROBLEM_AFTER);

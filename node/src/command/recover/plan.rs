@@ -118,8 +118,9 @@ impl Plan {
     /// The text that the operator confirms.
     pub(super) fn describe(&self) -> String {
         let Source { state, cluster, time, description, lost_secrets, .. } = &self.source;
-        let (services, secrets, users) =
-            (state.services.len(), state.user_secrets().count(), state.users.len());
+        let services = state.services.len();
+        let secrets = state.user_secrets().count();
+        let users = state.users.len();
         let mut lines = vec![
             format!("cluster      {} ({})", cluster.name, cluster.id),
             format!("source       {description}, revision {}", state.revision),
@@ -285,7 +286,8 @@ fn check_owner<'a>(
     } else {
         return Ok(Some(owner));
     };
-    let (node, cluster) = (owner.node_name.clone(), owner.cluster_name.clone());
+    let node = owner.node_name.clone();
+    let cluster = owner.cluster_name.clone();
     Err(RecoverError::OtherMember { path: directory.path().to_owned(), node, cluster, why })
 }
 

@@ -58,7 +58,8 @@ pub(super) async fn probe(
     for (address, reply) in identities {
         if reply.cluster_id[..] == source.cluster.id.0.to_be_bytes() {
             let response = responses.entry(names[&address].clone()).or_default();
-            (response.address, response.incarnation) = (address, Some(reply.incarnation));
+            response.address = address;
+            response.incarnation = Some(reply.incarnation);
         }
     }
     Ok(responses)

@@ -13,7 +13,8 @@ use crate::guard_session;
 /// Returns the hosts on which a voter responds. A voter process of version 0.4.0 ignores the query, but may acknowledge the
 /// heartbeats of this host's guard meanwhile.
 pub(super) async fn running(config: &Config, source: &Source) -> BTreeSet<NodeName> {
-    let (guard, known) = (guard_session::local_guard(config), &source.known);
+    let guard = guard_session::local_guard(config);
+    let known = &source.known;
     // A guard that does not respond gives no evidence, and fails the recovery at a later step.
     let before = guard_session::links(&guard).await.unwrap_or_default();
     let mut running =

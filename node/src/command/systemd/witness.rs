@@ -106,7 +106,8 @@ impl Witness {
     }
 
     fn write_config(&self, own: IpAddr) -> Result<(), CommandError> {
-        let (file, taken) = (self.file(), configured_ports());
+        let file = self.file();
+        let taken = configured_ports();
         let is_free = |port: u16| {
             !taken.contains(&port)
                 && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok()

@@ -55,7 +55,8 @@ impl CpuMeter {
         max_period_us: u64,
     ) -> Result<Load, String> {
         let previous = std::mem::take(&mut self.previous);
-        let (mut load, mut failure) = (Load::default(), None);
+        let mut load = Load::default();
+        let mut failure = None;
         for instance in instances {
             match read(instance, replies, |usage| usage.cpu_us) {
                 Ok(reading) => {

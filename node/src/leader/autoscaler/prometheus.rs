@@ -49,7 +49,8 @@ impl Prometheus {
             .turns
             .entry(server.clone())
             .or_insert_with(|| Arc::new(Semaphore::new(MAX_QUERIES_PER_SERVER)));
-        let (turns, client) = (Arc::clone(turns), Arc::clone(&self.client));
+        let turns = Arc::clone(turns);
+        let client = Arc::clone(&self.client);
         async move {
             let client = client.get_or_try_init(new_client).await.map_err(QueryError::Failed)?;
             let Ok(_turn) = timeout(QUEUE_TIMEOUT, turns.acquire()).await else {
@@ -75,7 +76,8 @@ async fn new_client() -> Result<Client, String> {
 
 fn request(server: &str, query: &str) -> Result<Request<Bytes>, muster_outbound::Error> {
     let query: String = form_urlencoded::byte_serialize(query.as_bytes()).collect();
-    let (server, limit) = (server.trim_end_matches('/'), QUERY_TIMEOUT.as_secs());
+    let server = server.trim_end_matches('/');
+    let limit = QUERY_TIMEOUT.as_secs();
     let mut request = Request::new(Bytes::new());
     *request.uri_mut() = parse_url(&format!("{server}/api/v1/query?timeout={limit}s&query={query}"))?;
     Ok(request)

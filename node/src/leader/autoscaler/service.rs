@@ -57,7 +57,8 @@ impl Scaler {
     /// Returns `None` unless the service is autoscaled and should run.
     pub(super) fn new(id: u64, service: &Service) -> Option<Self> {
         let scale = service.spec.scale.clone().filter(|_| service.wanted)?;
-        let (interval_ms, down_after_ms) = (millis(scale.interval), millis(scale.down_after));
+        let interval_ms = millis(scale.interval);
+        let down_after_ms = millis(scale.down_after);
         Some(Self {
             id,
             latest: Latest::default(),
@@ -122,7 +123,8 @@ impl Scaler {
         self.due_ms = (now_ms + 1).next_multiple_of(period.max(1));
         match load {
             Ok(load) => {
-                (self.misses, self.fault) = (0, None);
+                self.misses = 0;
+                self.fault = None;
                 let is_complete = load.instances == sampled.len() && load.instances == conditions.ready.len();
                 let command = self.decide(conditions, load, is_complete, now_ms);
                 self.busy_since_ms = command.is_some().then_some(now_ms);
@@ -189,7 +191,8 @@ impl Scaler {
         } else if self.fault.as_ref().is_none_or(|(_, set_ms)| now_ms >= set_ms + CAUSE_HOLDS_MS) {
             self.fault = Some((cause, now_ms));
         }
-        let (sampled, is_failing) = (self.latest.sampled, self.fault.is_some());
+        let sampled = self.latest.sampled;
+        let is_failing = self.fault.is_some();
         self.latest = Latest { load_milli: None, desired: None, sampled, message, is_failing };
     }
 
@@ -235,7 +238,8 @@ impl Scaler {
             ScaleMetric::Connections => ("connections", ""),
             ScaleMetric::Query { .. } => ("query value", ""),
         };
-        let (mean, target) = (decimal(load.mean_milli()), self.scale.target);
+        let mean = decimal(load.mean_milli());
+        let target = self.scale.target;
         format!(
             "{metric} {mean}{unit} per instance, target {target}{unit}, {} ready, {desired} desired",
             load.instances

@@ -54,7 +54,8 @@ impl Job {
 
     /// Keeps the new backup and the highest revisions among the others. Revisions rise even when clocks are wrong.
     fn remove_old(&self) -> io::Result<()> {
-        let (mut backups, mut partial) = (Vec::new(), Vec::new());
+        let mut backups = Vec::new();
+        let mut partial = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
             let Ok(name) = entry.file_name().into_string() else { continue };

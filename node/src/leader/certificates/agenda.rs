@@ -71,7 +71,8 @@ pub(super) struct OrderQueue {
 impl OrderQueue {
     /// Applies the changes since the previous state.
     pub(super) fn follow(&mut self, state: &State, now: Timestamp) {
-        let (settings, clock_corrected) = (Arc::clone(&state.ingress.settings), state.clock_corrected);
+        let settings = Arc::clone(&state.ingress.settings);
+        let clock_corrected = state.clock_corrected;
         let is_active = state.check_orders().is_ok();
         // All renewal information is then requested again, which also updates the account's contact address.
         if !is_active || settings != self.settings || clock_corrected != self.clock_corrected {

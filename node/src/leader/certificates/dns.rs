@@ -83,7 +83,8 @@ impl Challenge {
     }
 
     async fn call(&self, action: &str, value: &str) -> Result<(), Failure> {
-        let (process, mut credentials) = (self.spawn(action, value)?, self.credentials());
+        let process = self.spawn(action, value)?;
+        let mut credentials = self.credentials();
         let [names, _] = muster_outbound::PROXY_VARIABLES;
         let proxies = names.map(|name| std::env::var(name).unwrap_or_default());
         credentials.extend(proxies.iter().filter_map(|url| url.rsplit_once('@')).map(|(login, _)| login));

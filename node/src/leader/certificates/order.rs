@@ -35,7 +35,8 @@ const FETCH_PAUSE: Duration = Duration::from_secs(2);
 
 /// Orders a certificate if the state machine confirms that one is due.
 pub(super) async fn run(context: &Context, due: &Due) {
-    let (handles, host) = (&context.handles, &due.host);
+    let handles = &context.handles;
+    let host = &due.host;
     let settings = Arc::clone(&store::state(handles).ingress.settings);
     let prepared =
         check_name(host, settings.directory()).and_then(|()| dns::Challenge::of(handles, &settings, host));
@@ -141,7 +142,8 @@ fn listed(nodes: &[String]) -> String {
 /// Names the current certificate, which exempts a renewal from rate limits (RFC 9773). The CA refuses that if another account
 /// ordered it, or if an earlier order has replaced it.
 async fn create(handles: &Handles, session: &Session, host: &Host) -> Result<Order, Failure> {
-    let (account, names) = (&session.account, [Identifier::Dns(host.to_string())]);
+    let account = &session.account;
+    let names = [Identifier::Dns(host.to_string())];
     let is_refusal =
         |failure: &Failure| matches!(failure.kind, FailureKind::Other | FailureKind::Unauthorized);
     if let Some((_, current)) = renewal_info::current(handles, session, host) {
@@ -243,7 +245,8 @@ fn verify(chain: &str, key: &KeyPair, host: &Host, now: Timestamp) -> Result<Bun
 async fn record_failure(handles: &Handles, host: &Host, order: Revision, failure: &Failure) {
     tracing::warn!(%host, %failure, "a certificate order failed");
     let now = handles.proposer.now(&store::state(handles));
-    let (message, retry_at) = (failure.to_string(), failure.retry_after.map(|delay| now.plus(delay)));
+    let message = failure.to_string();
+    let retry_at = failure.retry_after.map(|delay| now.plus(delay));
     let command = IngressCommand::FailOrder { host: host.clone(), order, message, retry_at };
     // The start of the order has recorded its backoff already.
     if let Err(error) = store::submit(handles, Command::Ingress(command)).await {

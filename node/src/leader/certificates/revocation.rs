@@ -104,7 +104,8 @@ fn sign(key: &KeyPair, nonce: &str, url: &str, payload: &[u8]) -> Result<Bytes, 
     let (x, y) = point.and_then(|point| point.split_at_checked(COORDINATE_BYTES)).ok_or_else(unusable)?;
     let jwk = json!({ "kty": "EC", "crv": "P-256", "x": encode(x), "y": encode(y) });
     let header = json!({ "alg": "ES256", "jwk": jwk, "nonce": nonce, "url": url });
-    let (protected, payload) = (encode(header.to_string().as_bytes()), encode(payload));
+    let protected = encode(header.to_string().as_bytes());
+    let payload = encode(payload);
     let signature = key.sign(&random, format!("{protected}.{payload}").as_bytes()).map_err(|_| unusable())?;
     let signature = encode(signature.as_ref());
     Ok(json!({ "protected": protected, "payload": payload, "signature": signature }).to_string().into())

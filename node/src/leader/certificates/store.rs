@@ -95,7 +95,8 @@ pub(super) fn text(handles: &Handles, name: &SecretName) -> Result<String, Failu
 
 /// The record and the certificate of a host's latest successful order.
 pub(super) fn leaf(handles: &Handles, host: &Host) -> Option<(Issued, Certificate)> {
-    let (state, name) = (state(handles), SecretName::of_certificate(host));
+    let state = state(handles);
+    let name = SecretName::of_certificate(host);
     let issued = state.ingress.hosts.get(host)?.certificate.clone()?;
     let pem = secrets::open(&state, &handles.keyring, &name, state.secrets.get(&name)?).ok()?;
     Some((issued, Certificate::from_pem(std::str::from_utf8(&pem).ok()?).ok()?))

@@ -86,7 +86,8 @@ impl Launcher {
     /// Brings `processes` in line with the guard's tasks, and kills those that hang.
     pub async fn discover(&mut self, processes: &mut Processes) -> Result<(), GuardError> {
         let boot = self.agent.guard_view().boot.ok_or(GuardError::Unreachable)?;
-        let (tasks, now) = (self.agent.daemon_tasks(Daemon::Balancer).await?, clock::monotonic());
+        let tasks = self.agent.daemon_tasks(Daemon::Balancer).await?;
+        let now = clock::monotonic();
         for (task, how) in &tasks.exited {
             if processes.all.contains_key(task) && *how != ExitHow::Code(0) {
                 tracing::warn!(?how, log = %self.agent.daemon_log(Daemon::Balancer).display(), "the load balancer has exited");

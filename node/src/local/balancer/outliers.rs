@@ -59,7 +59,9 @@ impl Findings {
                 && it.addresses.first() == Some(&instance.address.ip())
                 && it.ports.iter().any(|own| own.number(it.assigned) == Some(instance.address.port()))
         })?;
-        let (slot, generation, node) = (endpoint.slot, endpoint.generation, &endpoint.node.name);
+        let slot = endpoint.slot;
+        let generation = endpoint.generation;
+        let node = &endpoint.node.name;
         let service = state.services.get(&name)?;
         let placement = state.slots.get(slot)?.placement(generation)?;
         let NewInstances { failing, trials } = &mut self.new_instances;

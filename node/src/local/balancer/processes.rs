@@ -70,7 +70,8 @@ impl Process {
 
     /// Takes the socket and the process ID that the guard now reports for this task.
     pub fn relocate(&mut self, found: Self) {
-        (self.socket, self.pid) = (found.socket, found.pid);
+        self.socket = found.socket;
+        self.pid = found.pid;
     }
 
     pub fn is_hung(&self, now: Instant) -> bool {
@@ -116,7 +117,9 @@ impl Process {
     }
 
     fn fail(&mut self, error: &io::Error) {
-        (self.client, self.table, self.error) = (None, None, Some(error.to_string()));
+        self.client = None;
+        self.table = None;
+        self.error = Some(error.to_string());
     }
 
     fn send(&mut self, goal: &Goal) {

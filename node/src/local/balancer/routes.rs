@@ -69,7 +69,8 @@ impl MovedRoutes {
         for ((service, port), targets) in successors {
             let only = targets.first().copied().filter(|_| targets.len() == 1);
             if let Some((to_service, to_port)) = only.filter(|_| self.0.len() < MAX_ROUTED_PORTS) {
-                let (from, to) = ((service.clone(), port.clone()), (to_service.clone(), to_port.clone()));
+                let from = (service.clone(), port.clone());
+                let to = (to_service.clone(), to_port.clone());
                 self.0
                     .values_mut()
                     .filter(|(target, _)| *target == from)

@@ -135,7 +135,9 @@ impl Tables {
     }
 
     fn build(&self, state: &State) -> (Table, DirectPorts) {
-        let (mut ports, mut routes, mut direct) = (Vec::new(), BTreeMap::new(), DirectPorts::new());
+        let mut ports = Vec::new();
+        let mut routes = BTreeMap::new();
+        let mut direct = DirectPorts::new();
         let sessions: BTreeSet<u64> = state.live_sessions().map(|session| session.id.0).collect();
         let wait_ms = lease_ms(state).saturating_mul(2).max(MIN_WAIT_MS);
         let me = state.nodes.get(&self.me);

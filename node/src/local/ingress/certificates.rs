@@ -86,7 +86,8 @@ impl Certificates {
 
     /// Serves each host with the best certificate that is valid for it, or else with the first (INGRESS.md I15).
     fn choose(&mut self, state: &State, now: Timestamp) {
-        (self.served, self.next_choice) = (BTreeMap::new(), None);
+        self.served = BTreeMap::new();
+        self.next_choice = None;
         for (host, source) in state.routed_hosts() {
             let names = state.certificates_of(host, source);
             let valid = names.iter().filter(|_| names.len() > 1).find_map(|name| {

@@ -87,7 +87,8 @@ pub(super) struct Inputs<'a> {
 
 /// Returns the configuration, without its certificates, digest and revision.
 pub(super) fn generate(inputs: &Inputs<'_>) -> Configuration {
-    let (mut hosts, mut paths) = (BTreeSet::new(), BTreeSet::new());
+    let mut hosts = BTreeSet::new();
+    let mut paths = BTreeSet::new();
     for (route, _) in &inputs.routes {
         let backend = backend_of(&route.service.name, &route.port.name);
         let source = match route.certificate {

@@ -52,7 +52,8 @@ impl Damper {
 
     /// `cause` is `None` after a success.
     fn note(&mut self, cause: Option<&str>) {
-        let (now, is_confirmed) = (clock::monotonic(), self.failures.confirm(cause.is_some(), FAILED_AFTER));
+        let now = clock::monotonic();
+        let is_confirmed = self.failures.confirm(cause.is_some(), FAILED_AFTER);
         let Some(cause) = cause else { return self.succeed(now) };
         self.working = None;
         if is_confirmed && !self.has_failed() {
@@ -84,7 +85,8 @@ pub(super) async fn run(section: &IngressSection, handles: &Handles, fault: &wat
 }
 
 async fn test_own(section: &IngressSection, handles: &Handles, fault: &watch::Sender<Option<String>>) {
-    let (probe, mut status) = (Probe::of_host(kind::INGRESS), handles.ingress.subscribe());
+    let probe = Probe::of_host(kind::INGRESS);
+    let mut status = handles.ingress.subscribe();
     let mut damper = Damper::default();
     loop {
         let is_up = status.borrow_and_update().is_up;
@@ -149,7 +151,8 @@ fn response_count(status: &IngressStatus) -> u64 {
 async fn request(address: SocketAddr) -> std::io::Result<bool> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(REQUEST).await?;
-    let (mut response, mut stream) = (Vec::new(), stream.take(MAX_RESPONSE_BYTES));
+    let mut response = Vec::new();
+    let mut stream = stream.take(MAX_RESPONSE_BYTES);
     while !response.ends_with(RESPONSE_END) {
         if stream.read_buf(&mut response).await? == 0 {
             return Ok(false);

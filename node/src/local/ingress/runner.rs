@@ -81,7 +81,8 @@ impl Runner {
         if self.task.is_none() || self.silence.is_some() {
             self.discover().await;
         }
-        let (task, asked) = (self.task.as_ref()?, clock::monotonic());
+        let task = self.task.as_ref()?;
+        let asked = clock::monotonic();
         let report = protocol::call(&task.socket, task.pid, request).await;
         let report = report.inspect_err(|error| tracing::debug!(%error, "the ingress does not respond")).ok();
         let (since, attempts) = self.silence.unwrap_or((asked, 0));
@@ -106,7 +107,8 @@ impl Runner {
         me: NodeId,
         report: &mut Option<Report>,
     ) -> Result<(), String> {
-        let (user, now) = (self.user().await, clock::monotonic());
+        let user = self.user().await;
+        let now = clock::monotonic();
         let IngressSection { listen, http_port, https_port, .. } = &self.section;
         let addresses: Vec<_> = listen.iter().map(ToString::to_string).collect();
         let label = format!(
@@ -126,7 +128,8 @@ impl Runner {
         } else if self.is_absent && now >= self.next_start {
             let cluster = state.cluster.as_ref().map_or(0, |cluster| cluster.id.0);
             let id = blake3::hash(format!("{cluster} {me}").as_bytes()).to_hex()[..8].to_owned();
-            (self.next_start, self.is_absent) = (now + START_PAUSE, false);
+            self.next_start = now + START_PAUSE;
+            self.is_absent = false;
             self.start_error = self.start(&id, &label, user).await.err().map(|error| error.to_string());
         }
         match self.start_error.as_ref().filter(|_| report.is_none()) {

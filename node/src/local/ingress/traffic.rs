@@ -81,12 +81,14 @@ impl Port {
             self.increases.push_front((now, [0, 1, 2, 3].map(increase)));
         }
         self.increases.retain(|(at, _)| now - *at < WINDOW);
-        let (mut responses, mut errors) = (0, 0);
+        let mut responses = 0;
+        let mut errors = 0;
         for (at, [count, failed, ..]) in &self.increases {
             if responses >= LATEST.1 && now - *at >= LATEST.0 {
                 break;
             }
-            (responses, errors) = (responses + count, errors + failed);
+            responses += count;
+            errors += failed;
         }
         let is_failing = responses >= LATEST.1 && errors * 2 > responses;
         self.failing_since = is_failing.then(|| self.failing_since.unwrap_or(now));

@@ -33,7 +33,8 @@ impl BrokenLinkProbe {
             .map(|voter| (voter, self.0.get(&voter).map_or(1, |count| count.saturating_add(1))))
             .collect();
         let problem = |(voter, _): (&NodeId, _)| {
-            let (me, voter) = (state.name_of(me), state.name_of(*voter));
+            let me = state.name_of(me);
+            let voter = state.name_of(*voter);
             let message = format!(
                 "the link between {me} and {voter} is broken: {voter} answers no heartbeats of {me}, although other hosts \
                  reach both; check the route and the firewall between them"

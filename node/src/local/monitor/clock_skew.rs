@@ -30,7 +30,8 @@ impl Monitor {
     pub(super) async fn watch_clock(&self, findings: &Findings) {
         let mut reported_ms: Option<i64> = None;
         loop {
-            let (wall, at) = (clock::wall_now(), clock::monotonic());
+            let wall = clock::wall_now();
+            let at = clock::monotonic();
             let state = self.state();
             let skew = self.measure(&state).await;
             if has_stepped(wall, at) {

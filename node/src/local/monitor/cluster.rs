@@ -27,9 +27,13 @@ const MAX_SERVICES_NAMED: usize = 8;
 
 impl Monitor {
     pub(super) async fn watch_cluster(&self, findings: &Findings) {
-        let (mut applied, mut advanced, mut redundant) = (None, clock::monotonic(), clock::monotonic());
+        let mut applied = None;
+        let mut advanced = clock::monotonic();
+        let mut redundant = clock::monotonic();
         loop {
-            let (now, state, raft) = (clock::monotonic(), self.state(), self.raft.status());
+            let now = clock::monotonic();
+            let state = self.state();
+            let raft = self.raft.status();
             let mut problems: Vec<Problem> =
                 self.rejections.persistent().into_iter().map(|peer| self.refused(peer)).collect();
             let index = |at: Option<muster_cluster::raft::Position>| at.map(|at| at.index);
@@ -100,7 +104,8 @@ impl Monitor {
 
     /// One voter simulates the loss of each host. It is not the leader's job, so that an election causes no events.
     pub(super) async fn watch_failover_targets(&self, findings: &Findings) {
-        let (mut seen, mut simulated) = (Revision(0), (Revision(0), clock::monotonic()));
+        let mut seen = Revision(0);
+        let mut simulated = (Revision(0), clock::monotonic());
         loop {
             tokio::time::sleep(STABLE_FOR).await;
             let state = self.state();
@@ -147,7 +152,8 @@ fn has_volume_problem(state: &State, service: &ServiceName) -> bool {
 
 /// Names a failed probe of the service on another node than `lost`, in parentheses.
 fn failed_target(state: &State, service: &ServiceName, lost: &str) -> Option<String> {
-    let (spec, lost) = (&state.services.get(service)?.spec, state.node_named(lost)?.id);
+    let spec = &state.services.get(service)?.spec;
+    let lost = state.node_named(lost)?.id;
     state.nodes.values().filter(|node| node.id != lost).find_map(|node| {
         Some(format!(" ({} {})", node.name, scheduler::failed_probe(state, spec, Some(lost), node.id)?))
     })

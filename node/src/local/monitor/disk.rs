@@ -26,7 +26,8 @@ enum Space {
 
 impl Monitor {
     pub(super) async fn watch_disk(&self, findings: &Findings) {
-        let (name, shown) = (&self.name, self.raft_dir.display());
+        let name = &self.name;
+        let shown = self.raft_dir.display();
         loop {
             let on_hang = || {
                 let message = format!(

@@ -22,12 +22,13 @@ const DEMOTION_REPORTED_MS: u64 = 600_000;
 
 impl Monitor {
     pub(super) async fn watch_guard(&self, findings: &Findings, report: &watch::Sender<LinkReport>) {
-        let (mut link_probe, mut voter_probe) =
-            (LinkProbe::default(), VoterLinkProbe::new(self.raft.heartbeat_ms()));
-        let (mut broken_links, mut recorder) =
-            (BrokenLinkProbe::default(), Recorder::new(&self.components.probes));
+        let mut link_probe = LinkProbe::default();
+        let mut voter_probe = VoterLinkProbe::new(self.raft.heartbeat_ms());
+        let mut broken_links = BrokenLinkProbe::default();
+        let mut recorder = Recorder::new(&self.components.probes);
         loop {
-            let (lease, state) = (self.agent.status().await.lease, self.state());
+            let lease = self.agent.status().await.lease;
+            let state = self.state();
             // Without heartbeats nothing is measured. That is reported as the loss of the node.
             let sends_heartbeats = |lease: &&LeaseStatus| lease.phase == LeasePhase::Valid;
             let links = lease.as_ref().filter(sends_heartbeats).map_or(&[][..], |lease| &lease.links);
@@ -56,7 +57,8 @@ impl Monitor {
     }
 
     fn unknown_instances(&self) -> Vec<Problem> {
-        let (name, slots) = (&self.name, self.agent.unknown_instances());
+        let name = &self.name;
+        let slots = self.agent.unknown_instances();
         let named = slots.iter().take(MAX_INSTANCES_NAMED).map(|slot| {
             let message = format!(
                 "{name} runs {slot}, which the recovered state does not place there; 'musterctl recover finish' stops it, \

@@ -52,7 +52,8 @@ struct Schedule {
 
 impl Schedule {
     fn note_change(&mut self, now: Instant) {
-        (self.due, self.last_change) = (self.due.min(now), now);
+        self.due = self.due.min(now);
+        self.last_change = now;
     }
 
     fn is_due(&self, now: Instant) -> bool {
@@ -68,7 +69,9 @@ impl Monitor {
         }
         let now = clock::monotonic();
         let mut schedule = Schedule { due: now, earliest: now, last_change: now };
-        let (mut watched, mut seen, mut failures) = (Arc::default(), Inputs::default(), 0_u32);
+        let mut watched = Arc::default();
+        let mut seen = Inputs::default();
+        let mut failures = 0_u32;
         loop {
             sleep(POLL_INTERVAL).await;
             let has_ingress = self.ingress.borrow().revision.is_some();
@@ -84,7 +87,9 @@ impl Monitor {
                 schedule.earliest = now + ((now - begun) * PAUSE_FACTOR).clamp(SETTLE_TIME, INTERVAL);
                 match result {
                     Ok(paths) => {
-                        (watched, failures, schedule.due) = (Arc::new(paths), 0, now + INTERVAL);
+                        watched = Arc::new(paths);
+                        failures = 0;
+                        schedule.due = now + INTERVAL;
                         seen.inodes = self.inodes(&watched).await;
                         self.report_failure(None);
                     }
@@ -103,7 +108,8 @@ impl Monitor {
 
     /// The next run of a job loads the new files, and those of a container belong to its image.
     fn host_tasks(&self) -> Vec<(Owner, i32)> {
-        let (state, mut tasks) = (self.state(), Vec::new());
+        let state = self.state();
+        let mut tasks = Vec::new();
         for instance in self.agent.local_instances().iter() {
             let service = state.services.get(&instance.slot.service).filter(|it| it.job.is_none());
             let is_on_host = |name: &TaskName| {
@@ -140,12 +146,15 @@ impl Monitor {
     }
 
     fn library_problems(&self, findings: &Findings, running: &[(Owner, i32)]) -> Vec<Problem> {
-        let (state, outdated, node) = (self.state(), self.agent.outdated(), &self.name);
+        let state = self.state();
+        let outdated = self.agent.outdated();
+        let node = &self.name;
         // An agent below this level would show the advice as a warning.
         if !state.has_features(features::LEVEL_18_HOST_UPDATES) {
             return Vec::new();
         }
-        let (mut problems, mut services) = (Vec::new(), BTreeMap::<&ServiceName, Users<'_>>::new());
+        let mut problems = Vec::new();
+        let mut services = BTreeMap::<&ServiceName, Users<'_>>::new();
         for it in outdated.iter() {
             let (process, command) = match &it.owner {
                 Owner::Task(slot, task) if running.contains(&(it.owner.clone(), it.pid)) => {

@@ -20,7 +20,8 @@ const DETACHED: &str = "/ (deleted)";
 pub(super) fn replaced(pid: i32) -> Option<PathBuf> {
     let own = std::env::current_exe().ok().map(|path| without_deleted(&path).unwrap_or(path));
     let is_own = |path: &PathBuf| own.as_ref().is_some_and(|own| own.file_name() == path.file_name());
-    let (mut processes, mut next) = (vec![pid.to_string()], 0);
+    let mut processes = vec![pid.to_string()];
+    let mut next = 0;
     while let Some(pid) = processes.get(next).filter(|_| next < MAX_PROCESSES).cloned() {
         let process = Path::new("/proc").join(&pid);
         if let Some(program) = replaced_program(&process).filter(|program| !is_own(program)) {

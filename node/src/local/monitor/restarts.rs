@@ -46,7 +46,8 @@ impl Monitor {
 
     /// The local instances with many recent restarts; none once the state records crashes.
     fn often_restarted(&self, histories: &mut BTreeMap<(SlotId, Generation), History>) -> BTreeSet<SlotId> {
-        let (mut before, mut found) = (std::mem::take(histories), BTreeSet::new());
+        let mut before = std::mem::take(histories);
+        let mut found = BTreeSet::new();
         if self.state().has_features(features::LEVEL_15_PROBES) {
             return found;
         }

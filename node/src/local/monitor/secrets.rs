@@ -16,7 +16,8 @@ impl Monitor {
     pub(super) async fn watch_secrets(&self, findings: &Findings) {
         let Some(run_dir) = self.agent.run_dir() else { return };
         loop {
-            let (state, mut problems) = (self.state(), Vec::new());
+            let state = self.state();
+            let mut problems = Vec::new();
             for instance in self.agent.local_instances().iter() {
                 let outdated = outdated_secrets(&state, run_dir, instance).await;
                 problems.extend(self.secret_problem(&state, instance, &outdated));
@@ -41,7 +42,8 @@ impl Monitor {
             None if !state.has_features(features::LEVEL_18_DATABASE_WATCH) => return None,
             None => (kind::SECRET_OUTDATED, outdated.first()?, ""),
         };
-        let (slot, service) = (&instance.slot, &instance.slot.service);
+        let slot = &instance.slot;
+        let service = &instance.slot.service;
         let message = format!(
             "{slot} on {} runs with a previous value of secret {name}{effect}; run 'musterctl service restart {service}'",
             self.name
@@ -56,7 +58,8 @@ async fn outdated_secrets<'a>(
     run_dir: &Path,
     instance: &LocalInstance,
 ) -> BTreeSet<&'a SecretName> {
-    let (mut outdated, generation) = (BTreeSet::new(), instance.generation);
+    let mut outdated = BTreeSet::new();
+    let generation = instance.generation;
     let service = state.services.get(&instance.slot.service).filter(|service| service.job.is_none());
     let placement = state.slots.get(&instance.slot).and_then(|slot| slot.placement(generation));
     let Some((service, placement)) = service.zip(placement) else { return outdated };

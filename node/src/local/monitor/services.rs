@@ -59,9 +59,12 @@ impl Monitor {
             vec![Problem::new(kind::NOT_INSPECTED, message)]
         };
         loop {
-            let (state, instances) = (self.state(), self.agent.local_instances());
-            let (me, name, topology, specs) =
-                (self.me, self.name.clone(), state.topology, newest_spec(&state));
+            let state = self.state();
+            let instances = self.agent.local_instances();
+            let me = self.me;
+            let name = self.name.clone();
+            let topology = state.topology;
+            let specs = newest_spec(&state);
             // Without a guard the last findings stand. Its absence is reported as the loss of the node.
             if let Some(found) = self.hidden_data(&state).await {
                 record(findings, Inspection::Mounts, found);
@@ -98,7 +101,8 @@ fn newest_spec(state: &State) -> (Option<Revision>, usize) {
 /// Returns the services that may run on a node. On any other host the same unit or path is unrelated.
 pub(super) fn eligible(state: &State, me: NodeId) -> Vec<&ServiceSpec> {
     let Some(node) = state.nodes.get(&me) else { return Vec::new() };
-    let (labels, wanted) = (node.all_labels(), state.services.values().filter(|service| service.wanted));
+    let labels = node.all_labels();
+    let wanted = state.services.values().filter(|service| service.wanted);
     wanted.map(|service| &*service.spec).filter(|spec| suits(node, &labels, false, spec)).collect()
 }
 
@@ -116,7 +120,8 @@ fn inspect(state: &State, me: NodeId, name: &NodeName, instances: &[LocalInstanc
             |task| service.spec.tasks.iter().any(|t| t.name == task && t.driver.as_container().is_some());
         let processes = instance.pids.iter().filter(|(task, _)| !is_container(task.clone()));
         if let Some(program) = processes.filter_map(|(_, pid)| programs::replaced(*pid)).min() {
-            let (slot, service) = (&instance.slot, &instance.slot.service);
+            let slot = &instance.slot;
+            let service = &instance.slot.service;
             let message = format!(
                 "{slot} on {name} still runs an old version of {}, which has been replaced on disk; run 'musterctl service \
                  restart {service}'",
@@ -131,7 +136,8 @@ fn inspect(state: &State, me: NodeId, name: &NodeName, instances: &[LocalInstanc
 fn claimed_units<'a>(node: &'a NodeName, spec: &'a ServiceSpec) -> impl Iterator<Item = Problem> + 'a {
     spec.tasks.iter().filter_map(move |task| {
         let Driver::Unit(unit) = &task.driver else { return None };
-        let (unit, service) = (unit.name(), &spec.name);
+        let unit = unit.name();
+        let service = &spec.name;
         let remedy = format!("run 'systemctl mask --now {unit}' there, or 'disable --now' if its file is in /etc");
         Some(match claim::of(unit)? {
             Claim::Active => Problem::new(

@@ -43,7 +43,8 @@ type AllNeeds = BTreeMap<ServiceName, Needs>;
 
 impl Monitor {
     pub(super) async fn probe_starts(&self) {
-        let (demand, unfit) = (watch::Sender::default(), <[watch::Sender<EngineFailures>; 2]>::default());
+        let demand = watch::Sender::default();
+        let unfit = <[watch::Sender<EngineFailures>; 2]>::default();
         let [podman, docker] = &unfit;
         tokio::join!(
             self.probe_engine(Kind::Podman, demand.subscribe(), podman),
@@ -58,15 +59,21 @@ impl Monitor {
         of_engines: &[watch::Sender<EngineFailures>],
     ) {
         let mut unfit = EngineFailures::new();
-        let (mut seen, mut needs, mut was_late) = (None, AllNeeds::new(), false);
-        let (mut previous, mut pause, mut due) = (BTreeMap::new(), TICK, clock::monotonic());
+        let mut seen = None;
+        let mut needs = AllNeeds::new();
+        let mut was_late = false;
+        let mut previous = BTreeMap::new();
+        let mut pause = TICK;
+        let mut due = clock::monotonic();
         let mut recorder = Recorder::new(&self.components.probes);
         loop {
-            let (state, begun) = (self.state(), clock::monotonic());
+            let state = self.state();
+            let begun = clock::monotonic();
             if seen.replace(state.topology) != Some(state.topology) {
                 let current = needs_of(&state, self.me);
                 if current != needs {
-                    (needs, due) = (current, begun);
+                    needs = current;
+                    due = begun;
                 }
                 let current = Demand::of(&state, self.me);
                 demand.send_if_modified(|known| std::mem::replace(known, current) != *known);
@@ -74,7 +81,8 @@ impl Monitor {
             let current: EngineFailures =
                 of_engines.iter().flat_map(|unfit| unfit.borrow().clone()).collect();
             if current != unfit {
-                (unfit, due) = (current, begun);
+                unfit = current;
+                due = begun;
             }
             if begun >= due {
                 let prerequisites = needs.values().flat_map(|needs| &needs.prerequisites).cloned().collect();

@@ -7,7 +7,8 @@ use super::{Findings, Inspection, Monitor, TICK, record};
 impl Monitor {
     pub(super) async fn watch_timing(&self, findings: &Findings) {
         loop {
-            let (state, in_use_ms) = (self.state(), self.raft.election_max_ms());
+            let state = self.state();
+            let in_use_ms = self.raft.election_max_ms();
             let timing = state
                 .cluster
                 .as_ref()

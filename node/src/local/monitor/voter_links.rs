@@ -109,7 +109,8 @@ impl Link {
             return;
         }
         let Some(first) = self.samples.pop_front() else { return };
-        let (sent, acked) = (sample.sent - first.sent, sample.acked - first.acked);
+        let sent = sample.sent - first.sent;
+        let acked = sample.acked - first.acked;
         let loss_percent = 100 * sent.saturating_sub(acked) / sent.max(1);
         let mut round_trips: Vec<Duration> = self.samples.iter().map(|sample| sample.round_trip).collect();
         round_trips.sort_unstable();
@@ -147,7 +148,8 @@ fn describe(finding: Finding, timing: Timing, allowed: Duration) -> String {
     let restart = "restart the voters' agents one at a time";
     let remedy = |repair: &str, fitting: Option<(&str, Timing)>| match fitting {
         Some((name, profile)) => {
-            let (old_ms, new_ms) = (timing.lease_ttl_ms, profile.lease_ttl_ms);
+            let old_ms = timing.lease_ttl_ms;
+            let new_ms = profile.lease_ttl_ms;
             let caveat = if new_ms < old_ms {
                 format!(
                     "; that shortens the lease from {old_ms} to {new_ms} ms, so use wan if hosts may pause"

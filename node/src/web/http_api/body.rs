@@ -23,7 +23,8 @@ pub(super) async fn receive(request: Request) -> Result<Request, (StatusCode, Ap
     let invalid = |status, why| (status, ApiError::Invalid(why));
     let (parts, body) = request.into_parts();
     let reading = async {
-        let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
+        let mut chunks = body.into_data_stream();
+        let mut bytes = Vec::new();
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.map_err(|error| {
                 invalid(StatusCode::BAD_REQUEST, format!("cannot read the request body: {error}"))

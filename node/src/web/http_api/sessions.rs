@@ -68,7 +68,8 @@ impl Sessions {
     ) -> Router {
         let sessions = self.clone();
         routes.layer(from_fn(move |request: Request, next: Next| {
-            let (peer, sessions) = (peer_of(&sessions, &request), sessions.clone());
+            let peer = peer_of(&sessions, &request);
+            let sessions = sessions.clone();
             async move { sessions.serve(peer, request, next).await.unwrap_or_else(|error| refusal(&error)) }
         }))
     }
@@ -115,7 +116,8 @@ impl Sessions {
         };
         // A scoped token has idempotency keys of its own, so that it cannot use up those of its user.
         let user = caller.principal.with_token_id(user);
-        let (connection, ended) = (self.connection(caller.clone()), self.shutdown.child_token());
+        let connection = self.connection(caller.clone());
+        let ended = self.shutdown.child_token();
         Ok(Session { connection, user, role, expires, ended, stopping: self.shutdown.clone() })
     }
 }

@@ -53,7 +53,8 @@ pub(super) struct Oidc {
 impl Oidc {
     pub(super) fn new(config: OidcSection, url: WebOrigin, logins: Logins, problems: Problems) -> Self {
         signature::install();
-        let (provider, pending) = (watch::Sender::new(None), Semaphore::new(MAX_PENDING_LOGINS));
+        let provider = watch::Sender::new(None);
+        let pending = Semaphore::new(MAX_PENDING_LOGINS);
         Self { config, url, logins, problems, provider, key: OnceCell::new(), pending }
     }
 
@@ -132,8 +133,11 @@ impl Oidc {
         let attempt = Attempt::begin(self.key().await?, &random, clock::wall_now());
         let extra_scopes = self.config.scopes.iter().map(String::as_str).filter(|scope| *scope != "openid");
         let scope = std::iter::once("openid").chain(extra_scopes).collect::<Vec<_>>().join(" ");
-        let (state, nonce, challenge) = (attempt.state(), attempt.nonce(), attempt.code_challenge());
-        let (redirect_uri, acr) = (self.redirect_uri(), self.config.acr.join(" "));
+        let state = attempt.state();
+        let nonce = attempt.nonce();
+        let challenge = attempt.code_challenge();
+        let redirect_uri = self.redirect_uri();
+        let acr = self.config.acr.join(" ");
         let mut parameters = vec![
             ("response_type", "code"),
             ("client_id", self.config.client_id.as_str()),
@@ -154,7 +158,8 @@ impl Oidc {
 
     /// Returns the attempt that this browser started with `state`.
     async fn resume(&self, headers: &HeaderMap, state: &str) -> Option<Attempt> {
-        let (key, (name, _)) = (self.key().await.ok()?, self.cookie_format());
+        let key = self.key().await.ok()?;
+        let (name, _) = self.cookie_format();
         let lines = headers
             .get_all(header::COOKIE)
             .iter()
@@ -201,7 +206,9 @@ impl Oidc {
 
     async fn fetch_claims(&self, attempt: &Attempt, code: &str) -> Result<Value, String> {
         let provider = self.provider().await?;
-        let (redirect_uri, verifier, nonce) = (self.redirect_uri(), attempt.code_verifier(), attempt.nonce());
+        let redirect_uri = self.redirect_uri();
+        let verifier = attempt.code_verifier();
+        let nonce = attempt.nonce();
         let grant = [
             ("grant_type", "authorization_code"),
             ("code", code),

@@ -147,7 +147,9 @@ fn split_at_query(target: &str) -> (String, &str) {
 
 impl Keys {
     pub fn generate(inputs: &Inputs<'_>) -> Self {
-        let (mut keys, hosts, host) = (Self::default(), guarded_hosts(inputs), host_variable(inputs));
+        let mut keys = Self::default();
+        let hosts = guarded_hosts(inputs);
+        let host = host_variable(inputs);
         // Every path of a guarded host has an entry.
         let mut paths: BTreeMap<String, String> =
             hosts.iter().map(|host| (format!("{host}/"), "-".to_owned())).collect();
@@ -244,9 +246,12 @@ impl Keys {
 
     /// The rules that change a request or its response.
     fn forward(&mut self, backend: &str, route: &Route<'_>) -> Vec<String> {
-        let (rules, prefix, mut lines) = (route.rules, route.path.prefix(), Vec::new());
+        let rules = route.rules;
+        let prefix = route.path.prefix();
+        let mut lines = Vec::new();
         if rules.strip_path {
-            let (segments, length) = (prefix.matches('/').count(), prefix.len());
+            let segments = prefix.matches('/').count();
+            let length = prefix.len();
             lines.push(
                 STRIP_PATH.replace("@N@", &segments.to_string()).replace("@LENGTH@", &length.to_string()),
             );

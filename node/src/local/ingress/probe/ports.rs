@@ -34,7 +34,8 @@ pub(super) async fn run(section: &IngressSection, handles: &Handles) {
         let targets = targets(section, &handles.published.state.borrow(), handles.me);
         let attempts: Vec<_> = targets.iter().map(|(_, address)| connects(*address)).collect();
         let results = join_all(attempts).await;
-        let (mut before, mut outcomes) = (std::mem::take(&mut failing), Vec::new());
+        let mut before = std::mem::take(&mut failing);
+        let mut outcomes = Vec::new();
         for ((probe, address), has_connected) in targets.into_iter().zip(results) {
             if has_connected {
                 outcomes.push((probe, Outcome::Passed));

@@ -57,14 +57,16 @@ impl History {
         let Ok(findings) = answer else { return false };
         let now = clock::monotonic();
         if !are_alike(&self.latest, &findings) {
-            (self.latest, self.failures) = (findings, Failures::default());
+            self.latest = findings;
+            self.failures = Failures::default();
         }
         let has_failed = self.latest != Findings::default();
         if has_failed && !self.failures.confirm(true, Duration::ZERO) {
             self.unconfirmed = self.unconfirmed.saturating_add(1);
             return self.unconfirmed <= MAX_REPETITIONS;
         }
-        (self.known, self.unconfirmed) = (Some((self.latest.clone(), now)), 0);
+        self.known = Some((self.latest.clone(), now));
+        self.unconfirmed = 0;
         false
     }
 
@@ -96,9 +98,11 @@ impl Monitor {
         mut all: watch::Receiver<Demand>,
         unfit: &watch::Sender<EngineFailures>,
     ) {
-        let (recorder, history) = (Recorder::new(&self.components.probes), History::default());
+        let recorder = Recorder::new(&self.components.probes);
+        let history = History::default();
         let mut prober = Prober { monitor: self, kind, unfit, recorder, history, demand: Demand::default() };
-        let (mut probed, mut due): (Option<(Engine, Request)>, _) = (None, clock::monotonic());
+        let mut probed: Option<(Engine, Request)> = None;
+        let mut due = clock::monotonic();
         loop {
             let current = all.borrow_and_update().clone();
             let found = if self.agent.has_processes() { find(kind, &current.engines()).await } else { None };
@@ -112,7 +116,8 @@ impl Monitor {
                 }
                 Some(_) => {}
                 None => {
-                    (prober.history, due) = (History::default(), clock::monotonic() + INTERVAL);
+                    prober.history = History::default();
+                    due = clock::monotonic() + INTERVAL;
                     prober.publish();
                     if let Some((engine, _)) = probed.take()
                         && let Err(error) = probe::clean_up(&engine).await
@@ -134,7 +139,8 @@ impl Monitor {
 
 /// The engine of this kind, and those of the settings that select it. The checks of images report one that does not respond.
 async fn find(kind: Kind, settings: &[Wanted]) -> Option<(Engine, Vec<Wanted>)> {
-    let (mut found, mut selecting) = (None, Vec::new());
+    let mut found = None;
+    let mut selecting = Vec::new();
     for wanted in settings {
         if let Some(engine) = Engine::find(*wanted).await.ok().filter(|engine| engine.kind == kind) {
             found = Some(engine);
@@ -147,7 +153,9 @@ async fn find(kind: Kind, settings: &[Wanted]) -> Option<(Engine, Vec<Wanted>)> 
 impl Prober<'_> {
     /// Runs one probe, and returns when the next is due.
     async fn run(&mut self, request: &Request) -> Instant {
-        let (begun, agent, kind) = (clock::monotonic(), &self.monitor.agent, self.kind);
+        let begun = clock::monotonic();
+        let agent = &self.monitor.agent;
+        let kind = self.kind;
         let answer = self.publish_during(agent.probe_container(kind, request)).await;
         tracing::debug!(engine = kind.name(), ?answer, "the container probe has ended");
         let is_unconfirmed = self.history.note(answer);
@@ -173,7 +181,8 @@ impl Prober<'_> {
     }
 
     fn publish(&mut self) {
-        let (node, name) = (&self.monitor.name, self.kind.name());
+        let node = &self.monitor.name;
+        let name = self.kind.name();
         let (probe, component) = match self.kind {
             Kind::Podman => (kind::PODMAN, "Podman probe"),
             Kind::Docker => (kind::DOCKER, "Docker probe"),

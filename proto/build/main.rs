@@ -49,7 +49,9 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// Returns the table for `codec.rs`: the field numbers of `root` and of every message that it contains.
 fn schema(root: MessageDescriptor) -> Result<String, std::fmt::Error> {
-    let (mut messages, mut next, mut table) = (vec![root], 0, String::from("&["));
+    let mut messages = vec![root];
+    let mut next = 0;
+    let mut table = String::from("&[");
     while let Some(message) = messages.get(next).cloned() {
         write!(table, "({:?}, &[", message.name())?;
         for field in message.fields() {

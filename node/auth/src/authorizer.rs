@@ -100,7 +100,8 @@ impl Authorizer {
     /// Creates the note that accompanies the call for the audit trail.
     fn note(&self, caller: &Caller, is_passed_on: bool) -> CallNote {
         let state = self.state.borrow();
-        let (own, peer) = (state.name_of(self.me), caller.principal.node().map(|node| state.name_of(node)));
+        let own = state.name_of(self.me);
+        let peer = caller.principal.node().map(|node| state.name_of(node));
         let name = peer.as_ref().map_or_else(|| caller.principal.to_string(), |peer| format!("node {peer}"));
         let name = caller.principal.with_token_id(name);
         let via = peer.filter(|_| is_passed_on).unwrap_or_else(|| own.clone());
@@ -113,7 +114,8 @@ impl Authorizer {
     fn record(&self, note: &CallNote, path: &str, refused: Option<(String, String)>) {
         let summary = note.summary();
         let verb = summary.as_ref().map_or_else(|| access::verb_of(path), |summary| summary.verb).to_owned();
-        let (actor, before) = (note.actor.clone(), self.state.borrow().revision);
+        let actor = note.actor.clone();
+        let before = self.state.borrow().revision;
         let target = summary.map(|summary| summary.target).unwrap_or_default();
         self.recorder.take(AnsweredCall { actor, verb, target, refused, before });
     }

@@ -20,7 +20,9 @@ pub fn holder(state: &State, presented: &Presented, now: Timestamp) -> Result<Pr
         return Err(UNKNOWN);
     }
     let grant = &token.grant;
-    let (owner, scope, ends) = (grant.owner.clone(), grant.scope.clone(), token.expires());
+    let owner = grant.owner.clone();
+    let scope = grant.scope.clone();
+    let ends = token.expires();
     Ok(Principal::Bearer { owner, kind: grant.kind, role: grant.role, scope, hash: grant.hash, ends })
 }
 

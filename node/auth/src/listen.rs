@@ -91,7 +91,9 @@ impl Acceptor {
     pub fn open(&self, listeners: Vec<(TcpListener, ListenerKind)>, stop: &CancellationToken) -> Incoming {
         let (ready, secured) = mpsc::channel(READY_QUEUE);
         for (listener, listener_kind) in listeners {
-            let (acceptor, ready, stop) = (self.clone(), ready.clone(), stop.clone());
+            let acceptor = self.clone();
+            let ready = ready.clone();
+            let stop = stop.clone();
             tokio::spawn(async move {
                 tokio::select! {
                     () = stop.cancelled() => {}
@@ -99,7 +101,8 @@ impl Acceptor {
                 }
             });
         }
-        let (acceptor, stop) = (self.clone(), stop.clone());
+        let acceptor = self.clone();
+        let stop = stop.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
@@ -128,7 +131,8 @@ impl Acceptor {
                 self.rejections.connection(remote, "too_many", &"too many unauthenticated connections");
                 continue;
             };
-            let (acceptor, ready) = (self.clone(), ready.clone());
+            let acceptor = self.clone();
+            let ready = ready.clone();
             raft_thread::general().spawn(async move {
                 if let Some(secured) = acceptor.secure(tcp, remote, listener_kind, place).await {
                     // The server is gone only when the agent stops.

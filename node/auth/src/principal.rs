@@ -71,7 +71,8 @@ impl Principal {
     #[must_use]
     pub fn of(identity: Option<Identity>) -> Self {
         let Some(identity) = identity else { return Self::Stranger };
-        let (certificate, ends) = (identity.certificate, identity.ends);
+        let certificate = identity.certificate;
+        let ends = identity.ends;
         let life = identity.issued_life();
         match identity.subject {
             Subject::Node(id) => Self::Node { id, certificate, ends },

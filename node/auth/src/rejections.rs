@@ -122,7 +122,9 @@ impl Rejections {
                     "more connections or calls were refused than were logged"
                 );
             }
-            (counts.period_began, counts.logged, counts.suppressed) = (Some(now), 0, 0);
+            counts.period_began = Some(now);
+            counts.logged = 0;
+            counts.suppressed = 0;
         }
         if counts.logged < MAX_LOGGED {
             counts.logged += 1;

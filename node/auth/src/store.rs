@@ -86,7 +86,8 @@ impl Store {
     /// # Errors
     /// [`StoreError`]. An expired certificate is not an error here.
     pub fn load(&self) -> Result<Credentials, StoreError> {
-        let (own, trusted) = (self.read(NODE)?, self.read(TRUSTED)?);
+        let own = self.read(NODE)?;
+        let trusted = self.read(TRUSTED)?;
         let unusable = |source| StoreError::Unusable { path: self.path(NODE), source };
         Credentials::from_pem(&own, &trusted).map_err(unusable)
     }

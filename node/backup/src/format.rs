@@ -113,7 +113,8 @@ pub(crate) fn decode(input: impl Read) -> Result<Backup, ReadError> {
     frames.read_preamble()?;
     let (HEADER, header) = frames.read_frame()? else { return Err(corrupt("the header is missing")) };
     let header = Header::decode(header.as_slice()).map_err(corrupt)?;
-    let (mut state, mut secret_keys) = (StateReader::new(), Vec::new());
+    let mut state = StateReader::new();
+    let mut secret_keys = Vec::new();
     loop {
         let checksum = frames.checksum.clone();
         match frames.read_frame()? {
@@ -139,7 +140,8 @@ pub(crate) fn decode(input: impl Read) -> Result<Backup, ReadError> {
 fn validate(backup: Backup) -> Result<Backup, ReadError> {
     let state = &backup.state;
     if state.features > features::HIGHEST {
-        let (found, supported) = (state.features, features::HIGHEST);
+        let found = state.features;
+        let supported = features::HIGHEST;
         return Err(ReadError::NewerFormat { kind: "feature level", found, supported });
     }
     if state.cluster.is_none() {

@@ -32,7 +32,8 @@ impl KeyPair {
     #[expect(deprecated, reason = "the age of current distributions cannot use post-quantum keys")]
     pub fn generate() -> Self {
         let identity = x25519::Identity::generate();
-        let (public, private) = (identity.to_public().to_string(), identity.to_string());
+        let public = identity.to_public().to_string();
+        let private = identity.to_string();
         let file = ["# public key: ", &public, "\n", private.expose_secret(), "\n"].concat();
         Self { public, file: Zeroizing::new(file) }
     }

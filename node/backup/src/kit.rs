@@ -116,7 +116,8 @@ impl Kit {
             }
             None => return Err("it is not a kit; use the file from 'musterctl backup enable'".to_owned()),
         }
-        let (mut values, mut ca) = (BTreeMap::new(), None::<String>);
+        let mut values = BTreeMap::new();
+        let mut ca = None::<String>;
         for (number, line) in lines() {
             match setting(line) {
                 Some(("ca", value)) => ca.get_or_insert_default().extend([value, "\n"]),

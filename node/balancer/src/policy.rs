@@ -156,7 +156,8 @@ impl Pool {
         let probation = Probation::new(self.traffic.is_serving());
         self.members.retain(|_, member| {
             let entry = listed.remove(&key(&member.backend));
-            let (was_ready, was_eligible) = (member.is_ready(), member.is_eligible());
+            let was_ready = member.is_ready();
+            let was_eligible = member.is_eligible();
             member.is_listed = entry.is_some();
             member.backend = entry.unwrap_or(Backend { admission: Admission::Closed, ..member.backend });
             member.is_lost = is_lost(&member.backend);
@@ -209,7 +210,9 @@ impl Pool {
         let mut has_gained = false;
         for (_, member) in &mut self.members {
             has_gained |= member.is_eligible() && member.is_expired(now);
-            (member.valid_until, member.heard_at, member.unanswered) = (Some(until), Some(now), 0);
+            member.valid_until = Some(until);
+            member.heard_at = Some(now);
+            member.unanswered = 0;
         }
         has_gained
     }
@@ -315,7 +318,8 @@ impl Pool {
     pub fn record_response(&mut self, id: MemberId, now: Instant, has_responded: bool) {
         let Some(member) = self.members.get_mut(id) else { return };
         if has_responded {
-            (member.heard_at, member.unanswered) = (Some(now), 0);
+            member.heard_at = Some(now);
+            member.unanswered = 0;
         } else {
             member.unanswered = member.unanswered.saturating_add(1);
         }

@@ -168,7 +168,8 @@ impl Server {
     /// # Errors
     /// If the socket's name is in use, or the process lacks resources.
     pub fn bind(options: Options) -> io::Result<Self> {
-        let (poll, now) = (Poll::new()?, now());
+        let poll = Poll::new()?;
+        let now = now();
         let (sender, calls) = sync_channel(MAX_CALLS);
         let waker = Arc::new(Waker::new(poll.registry(), Source::Control.token())?);
         let caller = Caller { calls: sender, waker };
@@ -209,7 +210,8 @@ impl Server {
     /// # Errors
     /// If the kernel cannot report events.
     pub fn run(mut self) -> io::Result<()> {
-        let (label, limit) = (&self.options.label, self.connection_limit());
+        let label = &self.options.label;
+        let limit = self.connection_limit();
         self.log.write(self.now, format_args!("started ({label}) with a limit of {limit} connections"));
         let mut events = Events::with_capacity(EVENTS_PER_TURN);
         // The exit is checked only at a tick, which leaves time to send the reply to the request to retire.

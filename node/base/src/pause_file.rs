@@ -18,7 +18,8 @@ pub const VARIABLE: &str = "MUSTER_PAUSE_FILE";
 /// # Errors
 /// If the file cannot be written.
 pub fn write(path: &Path, until: Option<Timestamp>) -> io::Result<()> {
-    let (temporary, text) = (path.with_extension("new"), until.map_or(0, |until| until.0).to_string());
+    let temporary = path.with_extension("new");
+    let text = until.map_or(0, |until| until.0).to_string();
     atomic_file::replace(path, &temporary, text.as_bytes(), Readers::Umask, Durability::None)
         .map_err(|error| error.source)
 }

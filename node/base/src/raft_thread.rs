@@ -27,7 +27,8 @@ pub struct RaftThread {
 impl RaftThread {
     /// Starts the thread alongside the current runtime.
     pub async fn start() -> std::io::Result<Self> {
-        let (general, stop) = (Handle::current(), CancellationToken::new());
+        let general = Handle::current();
+        let stop = CancellationToken::new();
         let (started, runtime) = tokio::sync::oneshot::channel();
         let stopped = stop.clone().cancelled_owned();
         let thread = std::thread::Builder::new().name("raft".into()).spawn(move || {

@@ -95,9 +95,12 @@ impl Process {
         leftovers: Leftovers,
         expiry: impl Future<Output = ()>,
     ) -> io::Result<Output> {
-        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+        let mut stdout = Vec::new();
+        let mut stderr = Vec::new();
         let status = {
-            let (group, out, err) = (pid_of(&self.0), self.0.stdout.take(), self.0.stderr.take());
+            let group = pid_of(&self.0);
+            let out = self.0.stdout.take();
+            let err = self.0.stderr.take();
             let mut reading =
                 pin!(join(collect(out, keep, &mut stdout), collect(err, keep, &mut stderr)).fuse());
             let mut writing = pin!(writing.fuse());

@@ -65,7 +65,8 @@ impl Inner {
     fn at(&mut self, applied: Timestamp, corrected: Revision, wall: Timestamp, at: Instant) -> Timestamp {
         let agreed = self.agreed(wall, at);
         if corrected > self.corrected {
-            (self.corrected, self.carried) = (corrected, None);
+            self.corrected = corrected;
+            self.carried = None;
         }
         if self.is_correcting || corrected < self.corrected {
             return agreed;

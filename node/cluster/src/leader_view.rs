@@ -60,7 +60,8 @@ impl LeaderView {
     /// leader by now.
     #[must_use]
     pub fn forward_target(&self, turn: usize) -> Option<NodeId> {
-        let (leader, has_contact) = (self.leader(), self.raft.has_leader_contact());
+        let leader = self.leader();
+        let has_contact = self.raft.has_leader_contact();
         if leader.is_some() && (turn == 0 || leader == Some(self.me) || has_contact) {
             return leader;
         }

@@ -275,7 +275,8 @@ impl VoterGate for LeaseVoter {
 
     /// The link leaves [`Place::Unknown`] only when the voter has the current gate.
     fn confirmed(&self) -> BoxFuture<'static, ()> {
-        let (voter, mut standing) = (self.clone(), self.standing());
+        let voter = self.clone();
+        let mut standing = self.standing();
         Box::pin(async move {
             // The sender is part of `voter`, so the wait cannot fail.
             let _known = standing.wait_for(|standing| standing.place != Place::Unknown).await.is_ok();
@@ -309,8 +310,8 @@ impl Shared {
 
     /// Removes the applied entries from the gate, and returns whether there were any.
     fn forget_applied(&mut self) -> bool {
-        let (revision, before) =
-            (self.view.revision.unwrap_or_default(), self.pending.len() + self.inherited.len());
+        let revision = self.view.revision.unwrap_or_default();
+        let before = self.pending.len() + self.inherited.len();
         self.pending.retain(|id| id.0 > revision.0);
         self.inherited.retain(|id| id.0 > revision.0);
         self.pending.len() + self.inherited.len() < before

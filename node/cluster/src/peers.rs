@@ -122,7 +122,8 @@ impl Peers {
         if let Some(old) = channels.get(&node)
             && let Some(turn) = self.dialer.next_address(&old.addresses, old.turn)
         {
-            let (addresses, connect_timeout) = (old.addresses.clone(), old.connect_timeout);
+            let addresses = old.addresses.clone();
+            let connect_timeout = old.connect_timeout;
             if let Ok(channel) = self.dial_node(node, &addresses[turn]) {
                 channels.insert(node, Connected { addresses, turn, connect_timeout, channel });
             }

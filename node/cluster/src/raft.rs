@@ -178,7 +178,8 @@ async fn assemble(options: Options, log: Arc<dyn EntryLog>) -> Result<(RaftHandl
         .await
         .map_err(|error| StartError::Restore { detail: error.to_string() })?;
     let contact = Arc::new(Contact::new(&options.timing));
-    let (snapshots, rollback) = (Arc::clone(&stores.snapshots), network.rollback.clone());
+    let snapshots = Arc::clone(&stores.snapshots);
+    let rollback = network.rollback.clone();
     let service =
         RaftService::new(&network, raft.clone(), Arc::clone(&contact), snapshots, options.directory.clone());
     let handle = RaftHandle::new(
@@ -208,7 +209,9 @@ async fn open_stores(
     log: Arc<dyn EntryLog>,
     rollback: Rollback,
 ) -> Result<Stores, StartError> {
-    let (directory, gate, group) = (options.directory.clone(), Arc::clone(&options.gate), options.group);
+    let directory = options.directory.clone();
+    let gate = Arc::clone(&options.gate);
+    let group = options.group;
     let key = Arc::clone(&options.storage_key);
     file_work(move || {
         let snapshots = Arc::new(Snapshots::open(&directory.join(SNAPSHOT_DIRECTORY), key)?);

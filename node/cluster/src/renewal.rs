@@ -211,7 +211,8 @@ fn sign_alone(
     certificate: CertificateId,
     now: Timestamp,
 ) -> Result<(KeyPair, Issued), RenewError> {
-    let (key, ends) = (KeyPair::generate()?, now.plus(NODE_CERTIFICATE_LIFE));
+    let key = KeyPair::generate()?;
+    let ends = now.plus(NODE_CERTIFICATE_LIFE);
     let issued = issue::issue_from(state, &key.request()?, Subject::Node(me), certificate, now, ends)?;
     Ok((key, issued))
 }

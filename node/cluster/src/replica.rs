@@ -174,7 +174,8 @@ impl NodeReplica {
         });
         // Second, so that a host that sees a changed secret here never fetches the previous value from the other channel.
         self.publish_calmly.send_if_modified(|published| {
-            let (known, now) = (published.revision.0, state.revision.0);
+            let known = published.revision.0;
+            let now = state.revision.0;
             if now > known {
                 *published = Arc::clone(&state);
             }

@@ -73,7 +73,8 @@ impl IngressSection {
             let problem = "it is also ingress.http_port; use different ports";
             return refuse("ingress.https_port", self.https_port.to_string(), problem);
         }
-        let (key, senders) = ("ingress.proxy_protocol_from", &self.proxy_protocol_from);
+        let key = "ingress.proxy_protocol_from";
+        let senders = &self.proxy_protocol_from;
         if let Some(invalid) = senders.iter().find(|text| Network::parse(text).is_none()) {
             return refuse(key, invalid.clone(), "use an address, or a network such as 192.0.2.0/24");
         }

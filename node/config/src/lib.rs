@@ -352,7 +352,8 @@ impl Config {
         timing.kill_budget_ms = section.kill_budget_ms.unwrap_or(timing.kill_budget_ms);
         timing.raft_heartbeat_ms = section.raft_heartbeat_ms.unwrap_or(timing.raft_heartbeat_ms);
         if let Some([min, max]) = section.raft_election_ms {
-            (timing.raft_election_min_ms, timing.raft_election_max_ms) = (min, max);
+            timing.raft_election_min_ms = min;
+            timing.raft_election_max_ms = max;
         }
         Ok(timing.validated()?)
     }

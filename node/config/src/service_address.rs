@@ -9,7 +9,8 @@ pub(super) fn validate(addresses: &[IpAddr]) -> Result<(), ConfigError> {
         let is_repeated = addresses[..index].iter().any(|other| other.is_ipv4() == address.is_ipv4());
         let repeated = is_repeated.then_some("specify at most one IPv4 and one IPv6 address");
         if let Some(problem) = objection(*address).or(repeated) {
-            let (value, problem) = (address.to_string(), problem.to_owned());
+            let value = address.to_string();
+            let problem = problem.to_owned();
             return Err(ConfigError::Value { key: "node.service_address", value, problem });
         }
     }

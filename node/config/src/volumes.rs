@@ -47,7 +47,8 @@ impl VolumesSection {
     }
 
     fn pool_problem(&self, node: &NodeSection) -> Option<String> {
-        let (pool, path) = (self.pool.as_str(), Path::new(&self.pool));
+        let pool = self.pool.as_str();
+        let path = Path::new(&self.pool);
         let is_name = |c: char| c.is_ascii_alphanumeric() || "+_.-".contains(c);
         let is_group = (1..=MAX_GROUP_BYTES).contains(&pool.len())
             && pool.chars().all(is_name)

@@ -67,8 +67,8 @@ impl Controller {
             others.retain(|id, _| *id != self.me.0 && is_there(NodeId(*id)));
             others
         });
-        let (mut not_replicating, mut silent) =
-            (leading.out_of_reach.by_now(at, timing), leading.out_of_reach.silent());
+        let mut not_replicating = leading.out_of_reach.by_now(at, timing);
+        let mut silent = leading.out_of_reach.silent();
         let stalled = leading.progress.stalled(at, scaled(OUT_OF_REACH, timing));
         not_replicating.extend(&stalled);
         self.stalled.send_replace(stalled);
@@ -80,7 +80,8 @@ impl Controller {
         }
         for (session, agent) in leading.noted.now_due(at, to_note(state, healths, &not_replicating, &silent))
         {
-            let (gone, not_replicating) = (agent != Agent::There, agent == Agent::NotReplicating);
+            let gone = agent != Agent::There;
+            let not_replicating = agent == Agent::NotReplicating;
             self.propose(Proposed::Agent(session), Command::NoteAgent { session, gone, not_replicating });
         }
     }
@@ -204,7 +205,8 @@ fn to_release(state: &State, healths: &BTreeMap<SessionId, SessionHealth>) -> BT
         |node: &Node| state.session_of(node.id).is_some_and(|session| session.agent_gone.is_some());
     let is_well = |node: &&Node| health(node).is_some_and(has_agent) && !is_noted(node);
     let known = || state.nodes.values().filter(|n| n.lost.is_none_or(|l| l.cause != LostCause::Joining));
-    let (all, well) = (known().count(), known().filter(is_well).count());
+    let all = known().count();
+    let well = known().filter(is_well).count();
     let missing = all - well;
     let takes_over = |n: &Node| !n.cordoned && !n.maintenance && n.drain.is_none() && n.role != Role::Witness;
     if (missing >= 2 && 2 * missing > all) || !known().filter(is_well).any(takes_over) {

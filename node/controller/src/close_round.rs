@@ -77,7 +77,8 @@ impl Controller {
             return;
         }
         let Ok(mut link) = self.peers.link(voter) else { return };
-        let (peers, news) = (self.peers.clone(), self.news.clone());
+        let peers = self.peers.clone();
+        let news = self.news.clone();
         let has_vote = state.membership.contains(voter);
         let release = leading.released.iter().map(|e| e.0).collect();
         let request =
@@ -89,7 +90,8 @@ impl Controller {
                     let followers = std::mem::take(&mut reply.followers).into_iter().map(NodeId).collect();
                     reply.ages.retain(|_| has_vote);
                     // The ages were read earlier than now, so they are slightly underestimated.
-                    let (at, reports) = (clock::host_now(), age_reports(&reply));
+                    let at = clock::host_now();
+                    let reports = age_reports(&reply);
                     let answer = VoterAnswer::Ages {
                         at,
                         reports,
@@ -113,7 +115,8 @@ impl Controller {
             return;
         }
         let Ok(mut link) = self.peers.link(voter) else { return };
-        let (peers, news) = (self.peers.clone(), self.news.clone());
+        let peers = self.peers.clone();
+        let news = self.news.clone();
         let message = v1::PromiseCloseRequest {
             sender: Some(sender(state, self.me)),
             session: request.session.0,
@@ -134,7 +137,8 @@ impl Controller {
 
     /// Handles a guard's proof that no task of its session is left (R4, R7).
     pub(super) fn fenced(&self, leading: &mut Leading, state: &Arc<State>, session: SessionId) {
-        let (at, kind) = (clock::monotonic(), Proposed::Fenced(session));
+        let at = clock::monotonic();
+        let kind = Proposed::Fenced(session);
         let is_open = state.sessions.contains_key(&session);
         let is_awaited = || state.fencing.holds.values().any(|hold| hold.session == session);
         if !(is_open || is_awaited()) || !leading.proposed.is_due(at, kind.clone(), PROPOSAL_REPEAT) {

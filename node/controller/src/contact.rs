@@ -43,7 +43,8 @@ impl Contacts {
         if !state.has_features(features::LEVEL_14_SAFE_PLACEMENT) {
             return None;
         }
-        let (mut overdue, mut heard) = (Vec::new(), Vec::new());
+        let mut overdue = Vec::new();
+        let mut heard = Vec::new();
         for session in state.sessions.values() {
             match (session.contact == Contact::Heard, is_heard(session.id)) {
                 (true, Some(false)) => overdue.push(session.id),

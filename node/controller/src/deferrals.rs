@@ -63,7 +63,8 @@ impl Leading {
     /// Sets the deferral of every overdue session. It must precede each poll of the detector.
     pub(super) fn update_deferrals(&mut self, state: &State, now: HostInstant) {
         let Self { detector, deferrals: known, .. } = self;
-        let (at, mut previous) = (clock::monotonic(), std::mem::take(&mut known.candidates));
+        let at = clock::monotonic();
+        let mut previous = std::mem::take(&mut known.candidates);
         for session in state.sessions.values() {
             if !detector.overdue(now, session.id) {
                 continue;
@@ -100,7 +101,8 @@ impl Controller {
         if leading.deferrals.candidates.is_empty() || !state.has_features(features::LEVEL_16_DEFERRED_CLOSE) {
             return;
         }
-        let (at, known) = (clock::monotonic(), &leading.deferrals);
+        let at = clock::monotonic();
+        let known = &leading.deferrals;
         for (&session, candidate) in &known.candidates {
             if candidate.is_irreplaceable == Some(true)
                 && leading.detector.is_deferred(session)
@@ -126,7 +128,9 @@ impl Controller {
     fn simulate_losses(&self, leading: &mut Leading, state: &Arc<State>, at: Instant) {
         leading.deferrals.simulated = Some((state.topology, at));
         let silent: BTreeSet<SessionId> = leading.deferrals.candidates.keys().copied().collect();
-        let (facts, state, news) = (self.facts(leading, state), Arc::clone(state), self.news.clone());
+        let facts = self.facts(leading, state);
+        let state = Arc::clone(state);
+        let news = self.news.clone();
         let simulate = move || {
             let has_time = || clock::monotonic() < at + SIMULATION_BUDGET;
             let kept = scheduler::irreplaceable(&state, &silent, &facts, &Budget::new(&has_time));

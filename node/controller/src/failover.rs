@@ -106,7 +106,8 @@ impl Controller {
         }
         self.await_hosts_after_outage(&state, follows_outage).await;
         silent.retain(|session| state.sessions.contains_key(session) && !losses.contains_key(session));
-        let (lost, at) = (losses.keys().copied().collect(), self.proposer.now(&state));
+        let lost = losses.keys().copied().collect();
+        let at = self.proposer.now(&state);
         let looking = blocking::run(move || Losses::new(&state, &lost, at).with_silent(&silent));
         let Ok(mut planned) = await_plan(looking).await else { return };
         let mut proposals = Vec::new();
@@ -130,11 +131,13 @@ impl Leading {
     /// When a majority last acked the session. If all voters have restarted since, this node's last contact with a quorum is
     /// the best estimate.
     pub(super) fn last_heartbeat(&self, state: &State, session: SessionId) -> Option<Timestamp> {
-        let (now, wall) = (clock::host_now(), clock::wall_now());
+        let now = clock::host_now();
+        let wall = clock::wall_now();
         if let Some(silence) = self.detector.silence(now, session) {
             return Some(wall.minus(silence));
         }
-        let (health, opened) = (self.detector.health(now, session)?, state.sessions.get(&session)?.opened);
+        let health = self.detector.health(now, session)?;
+        let opened = state.sessions.get(&session)?.opened;
         let before_restart =
             self.last_contact.outage_start.filter(|_| health.guard.is_none()).map(|at| at.max(opened));
         health.lease_age.map(|age| wall.minus(age)).into_iter().chain(before_restart).min()

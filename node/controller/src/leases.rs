@@ -20,8 +20,8 @@ impl Controller {
         };
         let until = state.pause.as_ref().map(|pause| pause.window.until);
         let expired = until.filter(|until| *until <= self.proposer.now(state));
-        let (outdated, confirmed) =
-            (self.outdated_sessions(leading, state, cluster.timing), confirmed_sessions(leading, state));
+        let outdated = self.outdated_sessions(leading, state, cluster.timing);
+        let confirmed = confirmed_sessions(leading, state);
         let due = [
             expired.map(|_| (Proposed::Resume, LeaseCommand::Resume { expired })),
             (!outdated.is_empty()).then_some((Proposed::Retime, LeaseCommand::Retime(outdated))),
@@ -46,7 +46,8 @@ impl Controller {
     }
 
     fn elections_fit(&self, leading: &Leading, state: &State, timing: Timing) -> bool {
-        let (voters, up) = (state.membership.voters(), self.raft.status().up());
+        let voters = state.membership.voters();
+        let up = self.raft.status().up();
         let in_use = |voter| {
             if voter == self.me {
                 Some(self.raft.election_max_ms())

@@ -365,7 +365,9 @@ impl Controller {
         let is_close = matches!(what, Proposed::Close(_) | Proposed::Fenced(_));
         let key = (what.clone(), if is_close { Bytes::new() } else { encoded.clone() });
         let is_new = self.pending.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone());
-        let (proposer, news, pending) = (self.proposer.clone(), self.news.clone(), Arc::clone(&self.pending));
+        let proposer = self.proposer.clone();
+        let news = self.news.clone();
+        let pending = Arc::clone(&self.pending);
         tokio::spawn(async move {
             // The outcome of a plan is awaited before the next one is made.
             if !is_new && what != Proposed::Plan {

@@ -47,7 +47,9 @@ impl Controller {
             }
         }
         leading.members_in_flight = true;
-        let (raft, news, state) = (self.raft.clone(), self.news.clone(), Arc::clone(state));
+        let raft = self.raft.clone();
+        let news = self.news.clone();
+        let state = Arc::clone(state);
         tokio::spawn(async move {
             let result = carry_out_unless_slow(&raft, &state, change).await;
             let _sent = news.send(News::Members(result)).await;

@@ -27,8 +27,10 @@ impl Controller {
         if is_busy || (leading.planned_for == seen && !time_is_up) {
             return;
         }
-        (leading.planned_for, leading.replan_at) = (seen, None);
-        let (planning, news) = (self.planner.plan(Arc::clone(state), at), self.news.clone());
+        leading.planned_for = seen;
+        leading.replan_at = None;
+        let planning = self.planner.plan(Arc::clone(state), at);
+        let news = self.news.clone();
         leading.planning = Some(AbortOnDropHandle::new(tokio::spawn(async move {
             if let Some(planned) = planning.await {
                 let _sent = news.send(News::PlanResult(planned)).await;

@@ -148,7 +148,9 @@ impl Pattern {
 
     /// The number of selected times of a day before the given second of the day.
     fn times_before(&self, time: i64) -> u64 {
-        let (hour, minute, second) = (time / 3600, time / 60 % 60, time % 60);
+        let hour = time / 3600;
+        let minute = time / 60 % 60;
+        let second = time % 60;
         let mut count = self.hours.count_below(hour) * self.minutes.len() * self.seconds.len();
         if self.hours.contains(hour) {
             count += self.minutes.count_below(minute) * self.seconds.len();
@@ -161,7 +163,8 @@ impl Pattern {
 
     /// The inverse of [`Self::times_before`].
     fn time_of_day(&self, index: u64) -> i64 {
-        let (minutes, seconds) = (self.minutes.len(), self.seconds.len());
+        let minutes = self.minutes.len();
+        let seconds = self.seconds.len();
         self.hours.nth(index / seconds / minutes) * 3600
             + self.minutes.nth(index / seconds % minutes) * 60
             + self.seconds.nth(index % seconds)

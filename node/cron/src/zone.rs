@@ -72,8 +72,11 @@ impl Zone {
     /// Formats an instant as `2026-03-29 03:00:00 CEST`.
     pub(crate) fn format(&self, instant: i64) -> String {
         let at = timestamp(instant);
-        let (time, rules) = (self.0.to_datetime(at), self.0.to_offset_info(at));
-        let (hour, minute, second) = (time.hour(), time.minute(), time.second());
+        let time = self.0.to_datetime(at);
+        let rules = self.0.to_offset_info(at);
+        let hour = time.hour();
+        let minute = time.minute();
+        let second = time.second();
         format!("{} {hour:02}:{minute:02}:{second:02} {}", time.date(), rules.abbreviation())
     }
 

@@ -30,7 +30,8 @@ fn network_of(cluster: &Entry, cable: &Cable) -> Result<Network, DevError> {
         return Err(DevError::NotNamespaces { dir: cluster.dir.clone() });
     };
     if !cluster.nodes.contains(&cable.node) {
-        let (name, nodes) = (cable.node.clone(), cluster.nodes.join(", "));
+        let name = cable.node.clone();
+        let nodes = cluster.nodes.join(", ");
         return Err(DevError::NoNode { name, nodes });
     }
     Ok(Network::named(prefix))

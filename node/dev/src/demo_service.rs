@@ -37,7 +37,8 @@ pub struct Run {
 /// When the file can't be written.
 pub fn run(directory: &Path) -> std::io::Result<()> {
     let variable = |name: &str| std::env::var(name).unwrap_or_else(|_| "none".to_owned());
-    let (service, node) = (variable("MUSTER_SERVICE"), variable("MUSTER_NODE"));
+    let service = variable("MUSTER_SERVICE");
+    let node = variable("MUSTER_NODE");
     let generation = variable("MUSTER_GENERATION");
     let start = monotonic_ns();
     let path = directory.join(format!("{service}.{node}.{generation}.{start}{SUFFIX}"));
@@ -85,7 +86,9 @@ fn read_run(path: &Path, service: &str) -> std::io::Result<Option<Run>> {
     };
     // A node's name may contain dots; the two numbers after it do not.
     let mut parts = rest.rsplitn(3, '.');
-    let (_start, generation, node) = (parts.next(), parts.next(), parts.next());
+    let _start = parts.next();
+    let generation = parts.next();
+    let node = parts.next();
     let Some((first_ns, last_ns)) = ends(&File::open(path)?)? else {
         return Ok(None);
     };

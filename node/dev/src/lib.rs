@@ -228,7 +228,8 @@ fn signals() -> std::io::Result<tokio::sync::mpsc::Receiver<()>> {
     use tokio::signal::unix::{SignalKind, signal};
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
-        let (mut stream, sender) = (signal(kind)?, sender.clone());
+        let mut stream = signal(kind)?;
+        let sender = sender.clone();
         tokio::spawn(async move {
             stream.recv().await;
             // The first signal is enough; later ones have no receiver.
@@ -254,7 +255,8 @@ async fn play(cluster: &mut DevCluster, args: &Dev, postgres: Option<&Installati
         None if args.example == Some(Example::Web) => example::web::play(cluster, &client).await?,
         None if args.tour => return tour::play(cluster, &client).await,
         None => {
-            let (ctl, file) = (paths::musterctl(cluster.exe()), cluster.write_example()?);
+            let ctl = paths::musterctl(cluster.exe());
+            let file = cluster.write_example()?;
             vec![format!("{ctl} service apply -f {}", file.display())]
         }
     };

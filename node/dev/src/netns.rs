@@ -68,7 +68,9 @@ impl Network {
 
     /// Creates a node's namespace and connects it to the bridge. Returns the node's address.
     pub(super) fn connect(&self, node: &str, number: u8) -> Result<IpAddr, DevError> {
-        let (middle, own, address) = (self.middle(), self.of(node), address(number));
+        let middle = self.middle();
+        let own = self.of(node);
+        let address = address(number);
         ip(&format!("netns add {own}"))?;
         ip(&format!("-n {middle} link add {node} type veth peer name eth0 netns {own}"))?;
         ip(&format!("-n {middle} link set {node} master {BRIDGE} up"))?;

@@ -106,7 +106,8 @@ impl DevNode {
                 Addresses { grpc, http, dns: Some(dns), ingress: Some([plain, secure]) }
             }
         };
-        let (namespace, name) = (network.map(|network| network.of(name)), name.to_owned());
+        let namespace = network.map(|network| network.of(name));
+        let name = name.to_owned();
         let node = Self { dir: dir.join(&name), addresses, namespace, agent: None, name, _ports: ports };
         std::fs::create_dir_all(&node.dir).map_err(DevError::io(format!("{}", node.dir.display())))?;
         if known.is_none() {
@@ -186,7 +187,9 @@ impl DevNode {
             dns.map(|dns| format!("\n[dns]\nlisten = [\"{dns}\"]\n")),
             shared_ip.map(|ip| format!("\n[balancer]\nlisten = [\"{ip}\"]\n")),
             ingress.map(|[plain, secure]| {
-                let (ip, http, https) = (plain.ip(), plain.port(), secure.port());
+                let ip = plain.ip();
+                let http = plain.port();
+                let https = secure.port();
                 format!("\n[ingress]\nlisten = [\"{ip}\"]\nhttp_port = {http}\nhttps_port = {https}\n")
             }),
             settings.timing.map(|profile| format!("\n[timing]\nprofile = {profile:?}\n")),

@@ -241,7 +241,8 @@ fn targets(view: &View, service: &Service, port: &str) -> Option<Entry> {
     let mut known = service.spec.named_ports.iter().chain(ready.iter().flat_map(|endpoint| endpoint.ports));
     let mode = service.spec.mode;
     let known = known.find(|known| known.name == port)?;
-    let (needs_current_state, near) = (is_exclusive(mode, known.served_by), known.near.as_deref());
+    let needs_current_state = is_exclusive(mode, known.served_by);
+    let near = known.near.as_deref();
     let mut serving = ready.iter().filter(|endpoint| endpoint.port(port).is_some());
     let has_exclusive = serving.any(|endpoint| is_exclusive(mode, endpoint.role.unwrap_or_default()));
     let targets = ready.into_iter().filter_map(|endpoint| {

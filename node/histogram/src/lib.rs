@@ -101,7 +101,8 @@ fn bucket_of(value: u64) -> usize {
 
 /// The smallest value of a bucket.
 fn lower_bound_of(bucket: usize) -> u64 {
-    let (octave, offset) = (bucket / BUCKETS_PER_OCTAVE, (bucket % BUCKETS_PER_OCTAVE) as u64);
+    let octave = bucket / BUCKETS_PER_OCTAVE;
+    let offset = (bucket % BUCKETS_PER_OCTAVE) as u64;
     if octave == 0 { offset } else { (EXACT + offset) << (octave - 1) }
 }
 

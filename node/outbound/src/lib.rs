@@ -137,7 +137,8 @@ impl Client {
 
     async fn exchange(&self, request: Request<Bytes>, origin: &str) -> Result<Response<Bytes>, Error> {
         let response = self.0.request(request.map(Full::new)).await.map_err(|error| {
-            let (origin, cause) = (origin.to_owned(), innermost(&error));
+            let origin = origin.to_owned();
+            let cause = innermost(&error);
             if error.is_connect() {
                 Error::Connect { origin, cause }
             } else {

@@ -173,7 +173,8 @@ impl History {
         let (requests, queue) = sync_channel(QUEUE_EVENTS);
         let dropped = Arc::new(AtomicU64::new(0));
         let waiting = Waiting::default();
-        let (losses, skips) = (Losses::default(), watch::Sender::new(()));
+        let losses = Losses::default();
+        let skips = watch::Sender::new(());
         let writer = Writer {
             losses: losses.clone(),
             coverage: Coverage::default(),

@@ -61,7 +61,8 @@ pub(crate) fn commit(data_dir: &Path) -> Result<(), FileError> {
 
 /// Finishes a committed switch, if there is one. Returns the directory with the retired files.
 pub(crate) fn complete(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
-    let (retiring, installing) = (data_dir.join(RETIRING), data_dir.join(INSTALLING));
+    let retiring = data_dir.join(RETIRING);
+    let installing = data_dir.join(INSTALLING);
     if exists(&retiring)? {
         let old = retiring.join(OLD);
         for name in ENTRIES {

@@ -34,7 +34,8 @@ pub fn check(file: &FileSpec) -> Result<(), TemplateError> {
             return Ok(());
         }
         // The parser tells which suspects are code: only their stand-ins become variables.
-        let (mut probed, mut copied) = (String::new(), 0);
+        let mut probed = String::new();
+        let mut copied = 0;
         for (number, suspect) in suspects.iter().enumerate() {
             probed.extend([&source[copied..suspect.range.start], PROBE, &number.to_string()]);
             copied = suspect.range.end;

@@ -44,7 +44,8 @@ fn space(letter: char) -> Option<String> {
 
 /// The line without its strings and its comment.
 fn outside_quotes(line: &str) -> String {
-    let (mut bare, mut open) = (String::new(), None);
+    let mut bare = String::new();
+    let mut open = None;
     for letter in line.chars() {
         match (open, letter) {
             (Some(quote), _) if letter == quote => open = None,

@@ -78,7 +78,8 @@ fn suggest_fix(line: &str) -> Option<String> {
         return is_key(key.trim())
             .then(|| format!("is YAML syntax in a TOML file: write {} = {value}", key.trim()));
     };
-    let (key, value) = (key.trim(), value.split(" #").next().unwrap_or_default().trim());
+    let key = key.trim();
+    let value = value.split(" #").next().unwrap_or_default().trim();
     if value.is_empty() || value.contains(['"', '\'', '{']) {
         return None;
     }

@@ -108,7 +108,8 @@ impl Node {
     /// position from 1.
     #[must_use]
     pub fn nearest(&self, path: &str) -> &Self {
-        let (mut node, mut path) = (self, path);
+        let mut node = self;
+        let mut path = path;
         while !path.is_empty() {
             let step = match &node.value {
                 Value::Table(_) => {
@@ -119,7 +120,8 @@ impl Node {
                 Value::Nothing(_) | Value::Plain(_) | Value::Unclear(_) | Value::Text(_) => None,
             };
             let Some((next, rest)) = step else { break };
-            (node, path) = (next, rest);
+            node = next;
+            path = rest;
         }
         node
     }

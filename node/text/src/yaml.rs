@@ -97,7 +97,8 @@ impl<'t> Reader<'t> {
     }
 
     fn table(&mut self, depth: usize) -> Result<Value, ParseError> {
-        let (mut members, mut merged) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut merged = Vec::new();
         loop {
             let (event, line) = self.next()?;
             if event == Event::MappingEnd {

@@ -51,7 +51,8 @@ impl Authority {
     /// # Errors
     /// If they cannot be parsed, or do not match.
     pub fn from_der(key: &[u8], certificate: &[u8]) -> Result<Self, CertificateError> {
-        let (key, certificate) = (KeyPair::from_der(key)?, Certificate::from_der(certificate)?);
+        let key = KeyPair::from_der(key)?;
+        let certificate = Certificate::from_der(certificate)?;
         if key.belongs_to(&certificate) {
             Ok(Self { key, certificate })
         } else {
@@ -188,7 +189,8 @@ fn name(common: &str, cluster: ClusterId) -> DistinguishedName {
 
 /// The lifetime for which a certificate was issued, given its `total` validity, which also includes the tolerance for clock skew.
 pub(crate) fn issued_life(total: Duration) -> Duration {
-    let (least, most) = (*CLOCK_TOLERANCE.start(), *CLOCK_TOLERANCE.end());
+    let least = *CLOCK_TOLERANCE.start();
+    let most = *CLOCK_TOLERANCE.end();
     if total <= least * 2 {
         total.saturating_sub(least)
     } else if total < most * 2 {

@@ -49,7 +49,8 @@ impl Credentials {
     /// # Errors
     /// As [`Self::new`], and when they can't be read.
     pub fn from_pem(own: &str, trusted: &str) -> Result<Self, CertificateError> {
-        let (key, chain) = (KeyPair::from_pem(own)?, certificates_of(own)?);
+        let key = KeyPair::from_pem(own)?;
+        let chain = certificates_of(own)?;
         let first = chain.first().ok_or_else(|| CertificateError::unreadable("certificate", "none found"))?;
         let trust = Trust::from_pem(first.identity()?.cluster, trusted)?;
         Self::new(key, chain, trust)
@@ -65,7 +66,8 @@ impl Credentials {
     /// Formats a `musterctl` context file with the agents' addresses and these credentials.
     #[must_use]
     pub fn to_context(&self, endpoints: &[String]) -> String {
-        let (own, trusted) = (self.to_pem(), self.trust.to_pem());
+        let own = self.to_pem();
+        let trusted = self.trust.to_pem();
         format!(
             "endpoints = {endpoints:?}\ncredentials = \"\"\"\n{own}\"\"\"\ntrusted = \"\"\"\n{trusted}\"\"\"\n"
         )

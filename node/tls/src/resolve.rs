@@ -99,7 +99,8 @@ impl Resolver {
             addresses,
             failure: String::new(),
         });
-        let (query, name) = (self.query, address.to_owned());
+        let query = self.query;
+        let name = address.to_owned();
         std::thread::Builder::new().name("resolver".to_owned()).spawn(move || {
             let found = query(&name);
             result.send_modify(|lookup| {

@@ -190,7 +190,8 @@ fn public_key(key: &Pem) -> Result<Vec<u8>, BundleError> {
 
 /// Puts each issuer after its subject. The remaining certificates follow, because they may be those of an alternative path.
 fn chain<'a, 'der>(leaf: &'a Entry<'der>, mut others: Vec<&'a Entry<'der>>) -> Vec<&'a Entry<'der>> {
-    let (mut chain, mut last) = (vec![leaf], leaf);
+    let mut chain = vec![leaf];
+    let mut last = leaf;
     while let Some(index) =
         others.iter().position(|it| it.parsed.subject().as_raw() == last.parsed.issuer().as_raw())
     {
@@ -238,7 +239,8 @@ pub fn self_signed(
         let seconds = i64::try_from(time.0 / 1000).map_err(CertificateError::not_made)?;
         OffsetDateTime::from_unix_timestamp(seconds).map_err(CertificateError::not_made)
     };
-    let (key, mut parameters) = (KeyPair::generate()?, parameters(hosts)?);
+    let key = KeyPair::generate()?;
+    let mut parameters = parameters(hosts)?;
     parameters.distinguished_name.push(DnType::CommonName, "Muster self-signed certificate");
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     (parameters.not_before, parameters.not_after) = (date(not_before)?, date(not_before.plus(life))?);

@@ -84,7 +84,8 @@ impl MetaData {
         let parameters =
             named("parameter").map(|(name, node)| Parameter { name, is_required: is_required(node) });
         let actions = named("action").map(|(name, node)| {
-            let (timeout, interval) = (time(node, "timeout"), time(node, "interval"));
+            let timeout = time(node, "timeout");
+            let interval = time(node, "interval");
             Action { name, timeout, interval }
         });
         Ok(Self { parameters: parameters.collect(), actions: actions.collect() })

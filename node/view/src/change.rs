@@ -28,8 +28,8 @@ impl Change {
 
 /// Returns the keys that differ between two service specs. The count of an autoscaled service is not part of its spec.
 pub fn changes(before: &ServiceEntry, after: &ServiceEntry) -> Vec<Change> {
-    let (Keys { values: mut old, orders }, Keys { values: mut new, orders: new_orders }) =
-        (keys(before), keys(after));
+    let Keys { values: mut old, orders } = keys(before);
+    let Keys { values: mut new, orders: new_orders } = keys(after);
     if after.scale.is_some() {
         old.remove("count");
         new.remove("count");

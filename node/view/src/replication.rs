@@ -113,7 +113,8 @@ impl Installation {
 impl MajorUpgrade {
     /// Describes the upgrade in one line; `None` if nothing of it concerns the operator any longer.
     pub fn text(&self) -> Option<String> {
-        let (from, to) = (self.from.name(), self.to.name());
+        let from = self.from.name();
+        let to = self.to.name();
         Some(match (&self.state, self.written) {
             (UpgradeState::Finished, _) if self.deleting.is_empty() => return None,
             (UpgradeState::Finished, _) => {
@@ -279,7 +280,8 @@ impl Replica {
 
     /// Describes the delay, if it has one.
     pub fn delay_text(&self) -> Option<String> {
-        let (declared, time) = (self.delay_ms?, |ms| Time(Duration::from_millis(ms)));
+        let declared = self.delay_ms?;
+        let time = |ms| Time(Duration::from_millis(ms));
         Some(match self.effective_delay_ms {
             Some(ms) if ms < declared => {
                 format!("delayed by {} so far, of {}", time(ms - ms % 1000), time(declared))

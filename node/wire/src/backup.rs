@@ -39,7 +39,8 @@ pub fn schedule_to_proto(schedule: &BackupSchedule) -> v1::BackupSchedule {
         BackupDestination::Directory(path) => (Some(path.clone()), Vec::new()),
         BackupDestination::Command(command) => (None, command.clone()),
     };
-    let (recipients, every_ms) = (schedule.recipients.clone(), to_ms(schedule.every));
+    let recipients = schedule.recipients.clone();
+    let every_ms = to_ms(schedule.every);
     v1::BackupSchedule { recipients, every_ms, keep: schedule.keep, directory, command }
 }
 

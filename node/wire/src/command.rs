@@ -212,7 +212,8 @@ fn put_to_proto(services: &[muster_core::spec::ServiceSpec], if_revision: Option
 }
 
 fn annotate_to_proto(service: &ServiceName, key: &str, value: Option<&str>) -> Wire {
-    let (key, value) = (key.to_owned(), value.map(str::to_owned));
+    let key = key.to_owned();
+    let value = value.map(str::to_owned);
     Wire::AnnotateService(v1::AnnotateService { service: text(service), key, value })
 }
 

@@ -75,7 +75,8 @@ pub(crate) fn record_from_proto(record: &v1::StoredFailover) -> Result<Arc<Failo
 
 pub(crate) fn totals_to_proto(totals: FailoverTotals) -> Option<v1::StoredFailoverTotals> {
     let FailoverTotals { recovered, missed, abandoned, sum_ms, buckets } = totals;
-    let (recovered, buckets) = (recovered.to_vec(), buckets.to_vec());
+    let recovered = recovered.to_vec();
+    let buckets = buckets.to_vec();
     (totals != FailoverTotals::default()).then_some(v1::StoredFailoverTotals {
         recovered,
         missed,

@@ -189,7 +189,9 @@ pub(crate) fn hold_to_proto(slot: &SlotId, hold: &FenceHold) -> v1::StoredFenceH
 
 pub(crate) fn hold_from_proto(hold: &v1::StoredFenceHold) -> Result<(SlotId, FenceHold), DecodeError> {
     let slot = SlotId { service: service_name(&hold.service, "fence_hold.service")?, index: hold.index };
-    let (node, session, since) = (NodeId(hold.node), SessionId(hold.session), Timestamp(hold.since_ms));
+    let node = NodeId(hold.node);
+    let session = SessionId(hold.session);
+    let since = Timestamp(hold.since_ms);
     Ok((
         slot,
         FenceHold {

@@ -96,7 +96,8 @@ fn window_from_proto(window: v1::PauseWindow) -> PauseWindow {
 
 pub(crate) fn terms_to_proto(terms: Terms) -> v1::StoredTerms {
     let LeaseTiming { heartbeat_ms, ttl_ms, kill_budget_ms } = terms.timing;
-    let (pause, bound_ms) = (terms.pause.map(window_to_proto), terms.bound_ms);
+    let pause = terms.pause.map(window_to_proto);
+    let bound_ms = terms.bound_ms;
     v1::StoredTerms { epoch: terms.epoch.0, heartbeat_ms, ttl_ms, kill_budget_ms, pause, bound_ms }
 }
 

@@ -38,7 +38,9 @@ impl LogPositions {
 }
 
 fn position(((node, instance, task), (file, offset)): (&Task, &Position)) -> v1::LogPosition {
-    let (node, instance, task) = (node.clone(), instance.clone(), task.clone());
+    let node = node.clone();
+    let instance = instance.clone();
+    let task = task.clone();
     v1::LogPosition { node, instance, task, file: *file, offset: *offset }
 }
 

@@ -80,7 +80,8 @@ pub(crate) fn command_from_proto(wire: v1::RepositoryCommand) -> Result<Box<Repo
         },
         Change::DismissGap(service) => RepositoryCommand::DismissGap(name(&service)?),
         Change::StartRestore(it) => {
-            let (source, to) = (source_from_proto(it.source)?, it.to_ms.map(Timestamp));
+            let source = source_from_proto(it.source)?;
+            let to = it.to_ms.map(Timestamp);
             let copy = it.copy.map(|spec| spec_from_proto(*spec).map(Arc::new)).transpose()?;
             restore(&it.service, RestoreRequest::Start { source, to, accept_loss: it.accept_loss, copy })?
         }

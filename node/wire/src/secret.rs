@@ -30,7 +30,8 @@ pub fn secret_key_id_from_bytes(bytes: &Bytes) -> Result<SecretKeyId, DecodeErro
 
 pub(crate) fn sealed_from_bytes(bytes: &Bytes) -> Result<SealedValue, DecodeError> {
     if bytes.len() > MAX_SEALED_BYTES {
-        let (expected, actual) = (MAX_SEALED_BYTES, bytes.len());
+        let expected = MAX_SEALED_BYTES;
+        let actual = bytes.len();
         return Err(DecodeError::Length { field: "secret.sealed", expected, actual });
     }
     Ok(SealedValue(bytes.as_ref().into()))

@@ -88,7 +88,8 @@ impl Authorizer {
     /// Counts, logs and records a request for a route that is closed to scoped tokens, and returns its error.
     #[must_use]
     pub fn refuse_out_of_scope(&self, caller: &Caller, verb: &'static str) -> ApiError {
-        let (note, error) = (self.note(caller, false), out_of_scope());
+        let note = self.note(caller, false);
+        let error = out_of_scope();
         self.rejections.call(&caller.principal, &note.actor.from, verb, &error);
         self.record(&note, verb, Some((error.code().to_owned(), error.to_string())));
         error

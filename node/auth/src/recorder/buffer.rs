@@ -145,7 +145,8 @@ impl AuditBuffer {
             if is_throttled || *lines >= LINES_PER_CALLER || total >= LINES || due.len() >= MAX_CALLS {
                 continue;
             }
-            (*lines, total) = (*lines + 1, total + 1);
+            *lines += 1;
+            total += 1;
             if let Some(waiting) = self.waiting.remove(&key) {
                 self.throttle(now, &key);
                 due.push(Due { key, waiting });

@@ -35,7 +35,8 @@ pub(super) fn send(mut stream: &UnixStream, message: &impl Serialize, sockets: &
     let mut sent = 0;
     if !sockets.is_empty() {
         let sockets: Vec<RawFd> = sockets.iter().map(AsRawFd::as_raw_fd).collect();
-        let (data, rights) = ([IoSlice::new(&line)], [ControlMessage::ScmRights(&sockets)]);
+        let data = [IoSlice::new(&line)];
+        let rights = [ControlMessage::ScmRights(&sockets)];
         sent = sendmsg::<()>(stream.as_raw_fd(), &data, &rights, MsgFlags::MSG_NOSIGNAL, None)?;
     }
     stream.write_all(&line[sent..])
@@ -44,7 +45,8 @@ pub(super) fn send(mut stream: &UnixStream, message: &impl Serialize, sockets: &
 /// Receives one message. The peer must not send the next one before it has the reply. A complete line that cannot be decoded
 /// is an error of the kind `InvalidData`.
 pub(super) fn receive<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<(T, Vec<OwnedFd>)> {
-    let (mut line, mut sockets) = (Vec::new(), Vec::new());
+    let mut line = Vec::new();
+    let mut sockets = Vec::new();
     while line.last() != Some(&b'\n') {
         if line.len() > MAX_MESSAGE_BYTES || sockets.len() > MAX_SOCKETS {
             return Err(too_large());
@@ -63,7 +65,8 @@ pub(super) fn receive<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<(T
 }
 
 fn receive_part(stream: &UnixStream, line: &mut Vec<u8>, sockets: &mut Vec<OwnedFd>) -> io::Result<()> {
-    let (mut bytes, mut control) = ([0; READ_BYTES], nix::cmsg_space!([RawFd; MAX_SOCKETS]));
+    let mut bytes = [0; READ_BYTES];
+    let mut control = nix::cmsg_space!([RawFd; MAX_SOCKETS]);
     let mut data = [IoSliceMut::new(&mut bytes)];
     let flags = MsgFlags::MSG_CMSG_CLOEXEC;
     let message = match recvmsg::<()>(stream.as_raw_fd(), &mut data, Some(&mut control), flags) {

@@ -65,7 +65,8 @@ fn accept(listener: &UnixListener, agent_user: u32, caller: &Caller) {
         if let Some(previous) = current.upgrade() {
             previous.shutdown(Shutdown::Both).ok();
         }
-        let (stream, caller) = (Arc::new(stream), caller.clone());
+        let stream = Arc::new(stream);
+        let caller = caller.clone();
         current = Arc::downgrade(&stream);
         // Without a thread the connection is closed, and the agent connects again.
         thread::Builder::new().name("control".into()).spawn(move || serve(&stream, &caller)).ok();

@@ -134,10 +134,13 @@ impl Baseline {
 
     /// Returns whether an instance has been clearly worse since some second of the window.
     pub fn has_outlier(&self, history: &History) -> bool {
-        let (all, least) = (self.total(), if self.noisy > 0 { HIGHLY_SIGNIFICANT } else { SIGNIFICANT });
-        let (mut own, mut others) = (Counts::default(), Counts::default());
+        let all = self.total();
+        let least = if self.noisy > 0 { HIGHLY_SIGNIFICANT } else { SIGNIFICANT };
+        let mut own = Counts::default();
+        let mut others = Counts::default();
         history.seconds.iter().zip(self.seconds).any(|(second, of_others)| {
-            (own, others) = (own + *second, others + of_others);
+            own = own + *second;
+            others = others + of_others;
             own.bad >= MIN_RESPONSES
                 && others.good >= MIN_RESPONSES
                 && own.bad * MAX_RESPONSES_PER_BAD_ONE >= own.total()

@@ -281,7 +281,8 @@ impl Pool {
         let responses = &mut self.members[id].responses;
         let Some(ejection) = &mut responses.ejection else { return };
         if is_own && !is_last {
-            (ejection.doublings, ejection.successes) = (ejection.doublings.saturating_add(1), 0);
+            ejection.doublings = ejection.doublings.saturating_add(1);
+            ejection.successes = 0;
             ejection.until = now + doubled(EJECTION, ejection.doublings);
             return;
         }

@@ -132,7 +132,8 @@ impl Server {
                 counters.open += 1;
             });
             let wait = self.ports.get(&port).map_or(Duration::ZERO, |port| port.wait);
-            let (attempts, stage) = (Attempts::until(self.now + wait), Stage::Unassigned);
+            let attempts = Attempts::until(self.now + wait);
+            let stage = Stage::Unassigned;
             let key = self.connections.insert(Connection {
                 port,
                 client: socket,

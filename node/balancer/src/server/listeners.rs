@@ -117,7 +117,8 @@ impl Listeners {
     /// Duplicates the next sockets for a successor, and returns the last one's address.
     pub fn share(&self, after: Option<Address>) -> io::Result<(Option<Address>, Vec<OwnedFd>)> {
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let (mut last, mut sockets) = (None, Vec::new());
+        let mut last = None;
+        let mut sockets = Vec::new();
         for (address, key) in self.keys.range(range).take(MAX_SOCKETS) {
             sockets.push(self.sockets[*key].1.as_fd().try_clone_to_owned()?);
             last = Some(*address);

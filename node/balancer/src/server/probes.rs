@@ -70,14 +70,16 @@ impl Server {
             else {
                 continue;
             };
-            let (address, source) = (suspect.backend.address, Source::Probe(self.probes.vacant_key()));
+            let address = suspect.backend.address;
+            let source = Source::Probe(self.probes.vacant_key());
             pool.acquire(member, self.now, self.connect_timeout);
             let is_crowded = self.suspects.len() > MAX_PROBES;
             let limit =
                 if is_crowded { self.connect_timeout.min(CROWDED_TIMEOUT) } else { self.connect_timeout };
             match connect(address, self.poll.registry(), source) {
                 Ok(socket) => {
-                    let (started, deadline) = (self.now, self.now + limit);
+                    let started = self.now;
+                    let deadline = self.now + limit;
                     self.probes.insert(Probe { port, member, socket, started, deadline });
                     self.timers.insert((deadline, source));
                 }

@@ -172,7 +172,8 @@ impl Flow {
         buffers: &mut Buffers,
     ) -> Result<usize, Fault> {
         let flags = SpliceFFlags::SPLICE_F_NONBLOCK | SpliceFFlags::SPLICE_F_MOVE;
-        let (count, mut fault) = (splice(from, None, &writer, None, PIPE_BYTES, flags), None);
+        let count = splice(from, None, &writer, None, PIPE_BYTES, flags);
+        let mut fault = None;
         match count {
             // An ordinary read tells the end of the data from urgent data.
             Ok(0) => self.is_irregular = true,
@@ -198,7 +199,8 @@ impl Flow {
 
     fn hold(&mut self, bytes: Vec<u8>, buffers: &mut Buffers) {
         buffers.held = buffers.held - self.held.len() + bytes.len();
-        (self.held, self.held_from) = (bytes, 0);
+        self.held = bytes;
+        self.held_from = 0;
     }
 }
 
@@ -310,7 +312,8 @@ impl Relay {
                         // The destination may have sent a response before it closed.
                         self.flows[from].write_error = Some(kind);
                         self.is_broken[to] = true;
-                        (self.flows[to].is_readable, self.flows[to].is_irregular) = (true, true);
+                        self.flows[to].is_readable = true;
+                        self.flows[to].is_irregular = true;
                     }
                 }
             }
@@ -320,7 +323,9 @@ impl Relay {
 
     fn step(&mut self, side: usize, sockets: [&TcpStream; 2], buffers: &mut Buffers) -> Result<usize, Fault> {
         let was_reset = self.was_reset(side);
-        let (flow, from, to) = (&mut self.flows[side], sockets[side], sockets[1 - side]);
+        let flow = &mut self.flows[side];
+        let from = sockets[side];
+        let to = sockets[1 - side];
         if side == Side::Backend as usize && self.response.is_translated() && flow.held.is_empty() {
             if was_reset && matches!(from.peek(&mut [0]), Ok(0)) {
                 return Err(Fault::Read);

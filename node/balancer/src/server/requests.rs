@@ -59,7 +59,8 @@ impl Server {
         self.validity = table.validity_ms.map(|ms| Duration::from_millis(ms.into()));
         self.health = table.health;
         self.ports.values_mut().for_each(|port| port.is_listed = false);
-        let (mut gained, mut reassigned) = (BTreeSet::new(), BTreeSet::new());
+        let mut gained = BTreeSet::new();
+        let mut reassigned = BTreeSet::new();
         let published = table
             .ports
             .iter()
@@ -68,7 +69,8 @@ impl Server {
             table.routes.iter().map(|it| (PortId::Route(it.id), &it.service, it.wait_ms, &it.backends));
         for (id, service, wait_ms, backends) in published.chain(routed) {
             let port = self.ports.entry(id).or_default();
-            (port.is_listed, port.wait) = (true, Duration::from_millis(wait_ms.into()));
+            port.is_listed = true;
+            port.wait = Duration::from_millis(wait_ms.into());
             if port.service != *service {
                 port.service.clone_from(service);
                 // Waiting requests follow their route to its new service.

@@ -90,7 +90,8 @@ pub(super) fn serve(listener: Listener, prepare: impl FnOnce() -> io::Result<()>
         return Err(io::Error::other("the agent that started this process has exited"));
     };
     agent.set_timeout(AGENT_TIMEOUT)?;
-    let (voter, subscriber) = (Voter::new(*start), Subscriber::default());
+    let voter = Voter::new(*start);
+    let subscriber = Subscriber::default();
     let begun = setup.addresses.iter().copied().map(socket::bind).collect::<io::Result<Vec<_>>>().and_then(
         |sockets| {
             prepare()?;

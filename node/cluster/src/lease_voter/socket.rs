@@ -97,7 +97,8 @@ impl Listening {
         let fd = self.socket.as_raw_fd();
         let messages = recvmmsg(fd, &mut headers, &mut spaces, MsgFlags::MSG_DONTWAIT, None)?;
         let received = messages.map(|message| {
-            let (mut asked, mut total) = (None, self.overflowed);
+            let mut asked = None;
+            let mut total = self.overflowed;
             for part in message.cmsgs().into_iter().flatten() {
                 match part {
                     ControlMessageOwned::RxqOvfl(count) => total = count,

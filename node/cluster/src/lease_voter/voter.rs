@@ -106,7 +106,8 @@ impl Voter {
     /// Applies a notification. A restarted agent replays its log, so entries and snapshots that are not newer are ignored (R28).
     pub(super) fn update(&self, update: Update) {
         let mut guard = self.lock();
-        let (inner, now) = (&mut *guard, clock::host_now());
+        let inner = &mut *guard;
+        let now = clock::host_now();
         match update {
             Update::Entry(revision, changes) if Some(revision) > inner.view.revision => {
                 changes.iter().for_each(|change| inner.apply(now, change));

@@ -69,7 +69,8 @@ impl RaftHandle {
         snapshot_trigger: SnapshotTrigger,
         directory: PathBuf,
     ) -> Self {
-        let (id, rollback) = (network.id, network.rollback.clone());
+        let id = network.id;
+        let rollback = network.rollback.clone();
         let bounds = tokio::spawn(rollback.clone().keep_saved(directory, network.group));
         let election_max = Duration::from_millis(u64::from(timing.raft_election_max_ms));
         let heartbeat = Duration::from_millis(u64::from(timing.raft_heartbeat_ms));

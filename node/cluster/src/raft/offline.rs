@@ -110,7 +110,8 @@ fn unusable(error: impl std::fmt::Display) -> StartError {
 }
 
 fn read_snapshot(snapshot: &SnapshotFile) -> Result<State, StartError> {
-    let (mut records, mut reader) = (snapshot.records()?, StateReader::new());
+    let mut records = snapshot.records()?;
+    let mut reader = StateReader::new();
     while let Some(bytes) = records.next()? {
         reader.push(v1::StateRecord::decode(bytes).map_err(unusable)?).map_err(unusable)?;
     }

@@ -110,8 +110,8 @@ impl PrevoteTiebreak {
         term: u64,
         next: impl FnOnce(Option<TiebreakDecision>) -> Option<TiebreakDecision>,
     ) -> bool {
-        let (mut memory, now) =
-            (self.memory.lock().unwrap_or_else(PoisonError::into_inner), clock::monotonic());
+        let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = clock::monotonic();
         let is_recent = |since: Instant| now.saturating_duration_since(since) < self.holds;
         let holding = memory.stance.filter(|(_, since)| is_recent(*since));
         if let Some(stance) = next(holding.map(|(stance, _)| stance)) {

@@ -44,7 +44,8 @@ impl SnapshotTrigger {
     /// Triggers snapshots, and purges the log up to the second newest one. openraft would retain the usual number of entries,
     /// however large they are. The state can still be rebuilt from the log and the older snapshot if the newest one is damaged.
     pub(super) async fn keep_small(self, raft: OpenRaft) {
-        let (mut newest, mut before) = (None, None);
+        let mut newest = None;
+        let mut before = None;
         loop {
             self.0.is_too_much.notified().await;
             let taken = raft.metrics().borrow_watched().snapshot.as_ref().map(|at| position(at).index);

@@ -26,7 +26,8 @@ impl Renewal {
         state: &State,
         last_request: &mut Option<Request>,
     ) -> Duration {
-        let (credentials, wanted) = (self.live.credentials(), issue::host_names(state, self.me));
+        let credentials = self.live.credentials();
+        let wanted = issue::host_names(state, self.me);
         let identity = credentials.identity();
         // After a restart, the state can be older than the certificate.
         let is_known = state.revision.0 >= identity.certificate.0 && state.nodes.contains_key(&self.me);
@@ -57,7 +58,8 @@ impl Renewal {
 fn sign_again(state: &State, identity: &Identity) -> Result<(KeyPair, Issued), RenewError> {
     let life_ms = u64::try_from(identity.issued_life().as_millis()).unwrap_or(u64::MAX);
     let begins = Timestamp(identity.ends.0.saturating_sub(life_ms));
-    let (key, subject) = (KeyPair::generate()?, identity.subject.clone());
+    let key = KeyPair::generate()?;
+    let subject = identity.subject.clone();
     let issued =
         issue::issue_from(state, &key.request()?, subject, identity.certificate, begins, identity.ends)?;
     Ok((key, issued))

@@ -221,7 +221,8 @@ impl Shop<'_> {
 
 fn suggestions(cluster: &DevCluster, deployment: &Deployment) -> Vec<String> {
     let ctl = paths::musterctl(cluster.exe());
-    let (curl, url) = (deployment.site.curl(), deployment.site.url());
+    let curl = deployment.site.curl();
+    let url = deployment.site.url();
     vec![
         format!("{curl} -X PUT -d '{{\"tea\": 2}}' {url}/api/carts/mine"),
         format!("{curl} -X PUT {url}/api/orders/mine"),

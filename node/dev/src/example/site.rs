@@ -87,7 +87,9 @@ impl Site {
     pub fn curl(&self) -> String {
         let enter = self.namespace.as_ref().map(|name| format!("ip netns exec {name} ")).unwrap_or_default();
         let verify = self.tls.as_ref().map(|(_, file)| {
-            let (file, ip, port) = (file.replace('\'', r"'\''"), self.address.ip(), self.address.port());
+            let file = file.replace('\'', r"'\''");
+            let ip = self.address.ip();
+            let port = self.address.port();
             format!(" --cacert '{file}' --resolve {}:{port}:{ip}", self.host)
         });
         format!("{enter}curl --noproxy '*'{}", verify.unwrap_or_default())
@@ -95,7 +97,8 @@ impl Site {
 
     /// Sends one request on a new connection, and returns the body of a successful response, or the reason for the failure.
     pub async fn request(&self, method: &str, path: &str, body: &str) -> Result<String, String> {
-        let (host, length) = (self.host, body.len());
+        let host = self.host;
+        let length = body.len();
         let request = format!(
             "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
         );

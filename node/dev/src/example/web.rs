@@ -48,11 +48,14 @@ pub(crate) async fn play(cluster: &mut DevCluster, client: &Client) -> Result<Ve
     };
     let awaited = format!("the cluster to declare {victim} lost");
     let mut lost = std::pin::pin!(client.until(STEP_TIMEOUT, &awaited, is_lost));
-    let (mut requests, mut failures, mut slowest) = (0_u32, Vec::new(), Duration::ZERO);
+    let mut requests = 0_u32;
+    let mut failures = Vec::new();
+    let mut slowest = Duration::ZERO;
     loop {
         let began = clock::monotonic();
         failures.extend(site.request("GET", "/", "").await.err());
-        (requests, slowest) = (requests + 1, slowest.max(clock::monotonic() - began));
+        requests += 1;
+        slowest = slowest.max(clock::monotonic() - began);
         if let Ok(outcome) = tokio::time::timeout(POLL_INTERVAL, &mut lost).await {
             outcome?;
             break;

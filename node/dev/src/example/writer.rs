@@ -71,7 +71,8 @@ impl Writer {
 
     /// Waits until a node that `accepts` has acknowledged a new row, and returns it.
     pub async fn next_row(&self, accepts: impl Fn(&str) -> bool) -> Result<String, DevError> {
-        let (mut rows, known) = (self.rows.clone(), self.rows.borrow().len());
+        let mut rows = self.rows.clone();
+        let known = self.rows.borrow().len();
         let node =
             |rows: &[Row]| rows.get(known..)?.last().map(|row| row.node.clone()).filter(|node| accepts(node));
         let waited = timeout(STEP_TIMEOUT, rows.wait_for(|rows| node(rows).is_some())).await;

@@ -88,7 +88,8 @@ impl Encode for StoredVote {
 
 impl Decode for StoredVote {
     fn decode<R: io::Read>(mut r: R) -> io::Result<Self> {
-        let (term, node) = (u64::decode(&mut r)?, u64::decode(&mut r)?);
+        let term = u64::decode(&mut r)?;
+        let node = u64::decode(&mut r)?;
         Ok(Self { term: term >> 1, node, committed: term & 1 == 1 })
     }
 }
@@ -108,7 +109,8 @@ impl Encode for EntryBytes {
 
 impl Decode for EntryBytes {
     fn decode<R: io::Read>(mut r: R) -> io::Result<Self> {
-        let (length, guard) = (u32::decode(&mut r)?, u32::decode(&mut r)?);
+        let length = u32::decode(&mut r)?;
+        let guard = u32::decode(&mut r)?;
         let length_bytes = length as usize;
         // A flipped bit in the length would otherwise read beyond the file's end, which looks like a torn tail: everything from
         // here on would be silently truncated.

@@ -87,7 +87,9 @@ pub fn plain<'a>(word: &[Piece], known: impl Fn(&String) -> Option<&'a str>) -> 
 
 /// Quotes in a value hold words together, and a backslash takes the next character literally.
 fn split_value(value: &str) -> Vec<String> {
-    let (mut all, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut all = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     let mut letters = value.chars();
     while let Some(letter) = letters.next() {
         match letter {

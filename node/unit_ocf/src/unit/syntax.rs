@@ -32,7 +32,8 @@ pub fn settings(text: &str) -> Result<Vec<Setting>, (usize, String)> {
         if section.is_empty() {
             return Err((at, format!("'{}' appears before the first [Section]", key.trim())));
         }
-        let (key, value) = (key.trim().to_owned(), value.trim().to_owned());
+        let key = key.trim().to_owned();
+        let value = value.trim().to_owned();
         all.push(Setting { section: section.clone(), key, value });
     }
     Ok(all)

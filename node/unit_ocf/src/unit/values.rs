@@ -94,7 +94,8 @@ impl Specifiers {
     /// Returns the text with its specifiers expanded, and the unknown specifiers, which are kept in the text.
     #[must_use]
     pub fn expand(&self, text: &str) -> (String, Vec<String>) {
-        let (mut out, mut left) = (String::new(), Vec::new());
+        let mut out = String::new();
+        let mut left = Vec::new();
         let mut letters = text.chars();
         while let Some(c) = letters.next() {
             if c != '%' {

@@ -51,7 +51,8 @@ impl Finding {
 
 /// The finding for a problem that an agent reports.
 pub(super) fn finding(status: &Status, problem: &Problem) -> Finding {
-    let (kind, node) = (problem.kind.as_str(), some(&problem.node));
+    let kind = problem.kind.as_str();
+    let node = some(&problem.node);
     let mut finding =
         Finding::new(kind, node.as_deref(), problem.service.as_deref(), problem.message.clone());
     // `no_failover_target` is advisory only for `status --check`.

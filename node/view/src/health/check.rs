@@ -33,7 +33,8 @@ impl Check {
         let incomplete = worst.as_ref().and_then(|worst| some(&worst.incomplete));
         all.extend(worst.into_iter().flat_map(|worst| of_loss(status, worst)));
         all.sort_by_key(|(finding, _)| finding.severity);
-        let (mut items, mut health) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut health = Vec::new();
         for (finding, item) in all {
             if finding.severity != Severity::Advice {
                 let Finding { node, service, message, .. } = finding.clone();
@@ -54,7 +55,8 @@ impl Check {
             1 => "1 item needs attention".to_owned(),
             more => format!("{more} items need attention"),
         };
-        let (changes, revision) = (!items.is_empty(), status.cluster.revision);
+        let changes = !items.is_empty();
+        let revision = status.cluster.revision;
         Self { plan: Plan { items, summary, changes, revision, incomplete, ..Plan::default() }, health }
     }
 }

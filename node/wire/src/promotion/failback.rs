@@ -16,7 +16,8 @@ pub(super) fn to_proto(record: &FailbackRecord) -> Option<v1::StoredFailback> {
 }
 
 pub(super) fn from_proto(record: v1::StoredFailback) -> FailbackRecord {
-    let (at, count) = (Timestamp(record.attempt_ms), record.attempts);
+    let at = Timestamp(record.attempt_ms);
+    let count = record.attempts;
     FailbackRecord {
         ready: record.ready_since_ms.into_iter().map(|(id, since)| (id, Timestamp(since))).collect(),
         chosen: record.chosen.into_iter().collect(),

@@ -14,7 +14,8 @@ use crate::{backup, bearer, failover, fence, hook, lease, promotion, restore, vo
 /// Returns the records in their order.
 pub(super) fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
     let control = Some(control(state)).filter(|control| *control != v1::StoredControl::default());
-    let (fencing, failovers) = (&state.fencing, &state.failovers);
+    let fencing = &state.fencing;
+    let failovers = &state.failovers;
     let finished = failovers.finished.iter().map(|record| failover::record_to_proto(record, false));
     let open = failovers.open.values().map(|record| failover::record_to_proto(record, true));
     (control.map(Record::Control).into_iter())
@@ -36,7 +37,8 @@ pub(super) fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
 }
 
 fn control(state: &State) -> v1::StoredControl {
-    let (backups, drilled) = (&state.backups, state.failovers.drilled);
+    let backups = &state.backups;
+    let drilled = state.failovers.drilled;
     v1::StoredControl {
         voter_count: state.voting.count.map(voting::count_to_proto),
         pins: state.voting.pins.iter().map(|(node, pin)| voting::pin_to_proto(*node, Some(*pin))).collect(),
@@ -67,7 +69,8 @@ pub(super) fn read_control(state: &mut State, control: v1::StoredControl) -> Res
     }
     state.pause = control.pause.map(lease::pause_from_proto).transpose()?;
     state.awaited_hosts = control.awaited_hosts.into_iter().map(NodeId).collect();
-    let (backups, since) = (&mut state.backups, Timestamp(control.backup_schedule_since_ms));
+    let backups = &mut state.backups;
+    let since = Timestamp(control.backup_schedule_since_ms);
     backups.schedule = control.backup_schedule.map(|schedule| (backup::schedule_from_proto(schedule), since));
     backups.last_good = control.last_good_backup.map(backup::saved_backup_from_proto).transpose()?;
     backups.last_scheduled = control.last_scheduled_backup_ms.map(Timestamp);

@@ -149,7 +149,8 @@ impl From<Paths> for BTreeSet<HostPath> {
         let exist = exist.into_iter().map(HostPath::Exists).chain(mounted.into_iter().map(HostPath::Mounted));
         let units = units.into_iter().map(HostPath::Unit);
         let free_units = free_units.into_iter().map(HostPath::FreeUnit);
-        let (images, vips) = (images.into_iter().map(HostPath::Image), vips.into_iter().map(HostPath::Vip));
+        let images = images.into_iter().map(HostPath::Image);
+        let vips = vips.into_iter().map(HostPath::Vip);
         let timed_out = timed_out.into_iter().map(HostPath::TimedOut);
         exist.chain(units).chain(free_units).chain(images).chain(vips).chain(timed_out).collect()
     }

@@ -131,7 +131,9 @@ fn set_from_proto(set: v1::StoredVolumeSet) -> Result<VolumeSet, DecodeError> {
 
 fn volume_from_proto(volume: &v1::StoredVolume) -> Result<Volume, DecodeError> {
     let snapshot = |it: v1::StoredVolumeSnapshot| {
-        let (request, node, time) = (Revision(it.request), NodeId(it.node), Timestamp(it.time_ms));
+        let request = Revision(it.request);
+        let node = NodeId(it.node);
+        let time = Timestamp(it.time_ms);
         at_position(&RESTORES, it.restore, "volume.snapshot.restore").map(|restore| Snapshot {
             request,
             node,

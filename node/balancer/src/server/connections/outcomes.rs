@@ -66,7 +66,8 @@ impl Server {
                 let Some(address) = port.pool.get(member).map(|member| member.backend.address) else {
                     continue;
                 };
-                let (service, cause) = (&port.service, if fault == Fault::Errors { "fail" } else { "stall" });
+                let service = &port.service;
+                let cause = if fault == Fault::Errors { "fail" } else { "stall" };
                 self.log.write(
                     self.now,
                     format_args!("{service}: {address} is set aside, because its requests {cause}"),

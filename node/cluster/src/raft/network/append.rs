@@ -60,11 +60,13 @@ where
 {
     let (number, mut rpc) = client.client()?;
     let in_flight = Arc::new(InFlight::default());
-    let (counted, answered) = (Arc::clone(&in_flight), Arc::clone(&in_flight));
+    let counted = Arc::clone(&in_flight);
+    let answered = Arc::clone(&in_flight);
     let matched = move || answered.matched.load(Ordering::Relaxed);
     let requests = pace::paced(input.map(wire::append_to_wire), matched, Arc::clone(&client.resting));
     // A busy follower gets no heartbeats, which otherwise carry the bounds.
-    let (rollback, mut sent) = (client.rollback.clone(), 0);
+    let rollback = client.rollback.clone();
+    let mut sent = 0;
     let requests = requests
         .map(move |request| v1::AppendRequest { stored: rollback.bounds_since(&mut sent), ..request });
     // The transport keeps polling the requests of an abandoned call. They end with it, so that it sends no entries whose
@@ -103,7 +105,8 @@ pub(super) async fn once(
 ) -> Answer {
     let limit = option.soft_ttl();
     let timeout = || {
-        let (id, target) = (client.id, client.target);
+        let id = client.id;
+        let target = client.target;
         RPCError::Timeout(Timeout { action: RPCTypes::AppendEntries, id, target, timeout: limit })
     };
     let mut answers = stream(client, futures::stream::iter([request]), option).await?;
@@ -161,7 +164,8 @@ impl Answers<'_> {
     /// A slow disk delays the response to an append, but not the responses to heartbeats. A new stream would only wait for the
     /// same sync again, so the wait lasts for as long as the peer responds to heartbeats.
     async fn await_answer(&mut self) -> Result<Result<Option<v1::AppendResponse>, Status>, Duration> {
-        let (patience, mut waited) = (self.client.append_patience, Duration::ZERO);
+        let patience = self.client.append_patience;
+        let mut waited = Duration::ZERO;
         loop {
             if let Ok(message) = tokio::time::timeout(patience, self.incoming.message()).await {
                 return Ok(message);
@@ -175,7 +179,8 @@ impl Answers<'_> {
 
     fn timed_out(&self, limit: Duration) -> RPCError<TypeConfig> {
         self.client.link.failed(self.number);
-        let (id, target) = (self.client.id, self.client.target);
+        let id = self.client.id;
+        let target = self.client.target;
         RPCError::Timeout(Timeout { action: RPCTypes::AppendEntries, id, target, timeout: limit })
     }
 }

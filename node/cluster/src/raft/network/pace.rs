@@ -73,7 +73,8 @@ impl<S: Stream<Item = AppendRequest> + Unpin, M: Fn() -> u64> Pace<S, M> {
             // The next request starts at the same log position, and its commit is not older.
             request = next;
         }
-        let (now, entries) = (clock::monotonic(), u32::try_from(request.entries.len()).unwrap_or(u32::MAX));
+        let now = clock::monotonic();
+        let entries = u32::try_from(request.entries.len()).unwrap_or(u32::MAX);
         self.load_ends = (self.load_ends.max(now) + LOAD_OF_ENTRY * entries).min(now + MOST_LOAD);
         Some(request)
     }

@@ -49,7 +49,8 @@ impl RaftService {
         snapshots: Arc<Snapshots>,
         directory: PathBuf,
     ) -> Self {
-        let (tiebreak, rollback) = (network.tiebreak.clone(), network.rollback.clone());
+        let tiebreak = network.tiebreak.clone();
+        let rollback = network.rollback.clone();
         Self { id: network.id, group: network.group, raft, contact, tiebreak, rollback, snapshots, directory }
     }
 
@@ -170,7 +171,8 @@ impl RaftRpc for RaftService {
         let from = self.check(&request)?;
         // openraft requires an infallible stream, so the error that ends it is passed through this cell.
         let ended = Arc::new(OnceLock::new());
-        let (problem, rollback) = (Arc::clone(&ended), self.rollback.clone());
+        let problem = Arc::clone(&ended);
+        let rollback = self.rollback.clone();
         let requests = request.into_inner().map(move |message| {
             let message = message?;
             check_vote(from, message.vote.as_ref())?;
@@ -184,7 +186,8 @@ impl RaftRpc for RaftService {
             let request = request.map_err(|status| problem.get_or_init(|| status).clone()).ok();
             futures::future::ready(request)
         });
-        let (contact, rollback) = (Arc::clone(&self.contact), self.rollback.clone());
+        let contact = Arc::clone(&self.contact);
+        let rollback = self.rollback.clone();
         let answers = self.raft.clone().stream_append(requests).map(move |answer| match answer {
             Ok(outcome) => {
                 // A sender that has been superseded gets a higher vote in response.

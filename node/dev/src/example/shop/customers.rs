@@ -113,7 +113,8 @@ async fn arrive(
     let mut number = 0_u64;
     while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
         number += 1;
-        let (site, orders) = (site.clone(), orders.clone());
+        let site = site.clone();
+        let orders = orders.clone();
         in_flight.spawn(async move {
             let order = place(&site, format!("order-{number}")).await;
             orders.send_modify(|orders| orders.push(order));

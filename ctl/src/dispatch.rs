@@ -74,7 +74,8 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
         return relay::relay(&cli.global.endpoint, tls);
     }
     let yes = cli.global.yes;
-    let (given, context_name) = (cli.global.endpoint.clone(), cli.global.context.clone());
+    let given = cli.global.endpoint.clone();
+    let context_name = cli.global.context.clone();
     let endpoints =
         || context::target(&given, context_name.as_deref(), &Environment::read()).map(|it| it.endpoints);
     let connect = || command::connect(cli.global, out, writes);

@@ -76,7 +76,8 @@ fn groups(root: &Command, width: usize) -> String {
         names.join(", ")
     };
     let column = root.get_subcommands().map(|command| label(command).len()).max().unwrap_or(0);
-    let (style, indent) = (root.get_styles().get_literal(), " ".repeat(column + 4));
+    let style = root.get_styles().get_literal();
+    let indent = " ".repeat(column + 4);
     let mut text = String::new();
     for (title, names) in GROUPS {
         text.push_str(&format!("{}\n", heading(root, title)));

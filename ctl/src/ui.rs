@@ -51,7 +51,8 @@ pub async fn ui(run: &mut Run, args: UiArgs) -> Result<Exit, Failure> {
 async fn serve(run: &Run, dashboard: &LocalDashboard, opens_browser: bool) -> Result<Exit, Failure> {
     let listen =
         |kind| signal(kind).map_err(|source| Failure::Io { doing: "installing a signal handler", source });
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     let mut requests = LinkRequests::listen()?;
     run.out.show_item(&dashboard.link()?)?;
     run.out.note(&format!("{}\nPress Ctrl-C to stop the dashboard.", requests.instructions()));

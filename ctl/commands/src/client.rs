@@ -264,7 +264,9 @@ impl Client {
         Fut: Future<Output = Result<Response<Rep>, Status>>,
     {
         let reply = Cell::new(None);
-        let (request, rpc, slot) = (&request, &rpc, &reply);
+        let request = &request;
+        let rpc = &rpc;
+        let slot = &reply;
         self.retry(&move |grpc, timeout| {
             Box::pin(async move {
                 let mut request = Request::new(request.clone());

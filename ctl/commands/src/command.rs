@@ -94,7 +94,9 @@ pub async fn connect(
     let live =
         live.map_err(|error| Failure::Usage(format!("cannot use the context's certificate: {error}")))?;
     let client = Client::new(target.endpoints, live, global.timeout.unwrap_or(TIMEOUT), writes);
-    let (stale, timeout, yes) = (global.stale, global.timeout, global.yes);
+    let stale = global.stale;
+    let timeout = global.timeout;
+    let yes = global.yes;
     let run = Run { client, out, own, stale, timeout, yes };
     run.note_expiry();
     Ok(run)

@@ -138,7 +138,8 @@ pub fn load(files: &[String]) -> Result<Vec<Declared>, FileError> {
     }
     let mut seen: BTreeMap<&str, String> = BTreeMap::new();
     for declared in &all {
-        let (file, line) = (&declared.file, declared.line);
+        let file = &declared.file;
+        let line = declared.line;
         let name = declared.spec.name.as_str();
         if let Some(first) = seen.insert(name, format!("{file}:{line}")) {
             return Err(FileError::Duplicate { file: file.clone(), line, service: name.to_owned(), first });

@@ -70,7 +70,8 @@ fn outliving_work(spec: &ServiceSpec) -> Vec<String> {
 fn pid_files(spec: &ServiceSpec) -> Vec<String> {
     let of_task = |task: &TaskSpec| {
         let path = unit_of(task)?.ok()?.pid_file?;
-        let (service, task) = (&spec.name, &task.name);
+        let service = &spec.name;
+        let task = &task.name;
         Some(format!(
             "service {service}: task {task}: PIDFile={path} holds a process ID of the task's namespace, so tools on the host \
              that signal it, such as a logrotate script, miss the process; use 'musterctl service signal {service} SIGNAL \
@@ -89,7 +90,8 @@ pub fn remarks(spec: &ServiceSpec) -> Vec<String> {
 pub fn warnings_before_apply(spec: &ServiceSpec) -> Vec<String> {
     let unchecked = spec.tasks.iter().filter_map(|task| {
         let Driver::Unit(unit) = &task.driver else { return None };
-        let (service, name) = (&spec.name, unit.name());
+        let service = &spec.name;
+        let name = unit.name();
         unit_of(task).is_none().then(|| {
             format!(
                 "service {service}: task {}: {name} was not checked for ignored settings; run 'musterctl service validate' on a \

@@ -191,7 +191,9 @@ impl Printer {
 
     /// Prints an error, as JSON if that is the output format.
     pub fn error(&self, failure: &Failure) {
-        let (message, code, hint) = (failure.to_string(), failure.code(), failure.hint());
+        let message = failure.to_string();
+        let code = failure.code();
+        let hint = failure.hint();
         write_stderr(&if self.format == Format::Json {
             error_json(&message, code, hint.as_deref(), failure.outcome())
         } else {

@@ -40,7 +40,8 @@ impl Run {
     /// Warns in advance that the certificate will expire.
     pub fn note_expiry(&self) {
         let Some(own) = &self.own else { return };
-        let (now, ends) = (crate::clock::wall_ms(), own.identity.ends.0);
+        let now = crate::clock::wall_ms();
+        let ends = own.identity.ends.0;
         if own.identity.half_life().0 + (ends - own.identity.half_life().0) / 2 <= now {
             let verb = if ends <= now { "expired" } else { "expires" };
             let ends = crate::time_format::relative(ends, now);

@@ -107,11 +107,14 @@ pub async fn until_for(
 ) -> Result<pb::ClusterStatus, Failure> {
     let progress = Progress::new(run.out.draws_progress());
     let mut log = ProgressLog::after(SILENT_TIME);
-    let (mut missing, mut lacked_last) = (Vec::new(), None);
-    let (mut fewest, mut copies) = (usize::MAX, Vec::new());
+    let mut missing = Vec::new();
+    let mut lacked_last = None;
+    let mut fewest = usize::MAX;
+    let mut copies = Vec::new();
     let mut draining = draining::Draining::default();
     let mut volumes = volume::Copying::default();
-    let (mut services, start) = (Vec::new(), Instant::now());
+    let mut services = Vec::new();
+    let start = Instant::now();
     for look in 0.. {
         let began = Instant::now();
         match run.client.get_status(false).await {
@@ -133,7 +136,8 @@ pub async fn until_for(
                     if is_progress(&mut fewest, pending.len()) || is_busy {
                         run.has_progressed();
                     }
-                    (missing, services) = (pending, status.services);
+                    missing = pending;
+                    services = status.services;
                 }
             },
             // The deadline interrupted the last request, which says nothing about the cluster.
@@ -159,7 +163,8 @@ pub async fn until_for(
         }
         sleep(pause).await;
     }
-    let (limit, goes_on) = (run.client.limit(), run.client.has_acted());
+    let limit = run.client.limit();
+    let goes_on = run.client.has_acted();
     Err(with_output_of(run, Failure::TimedOut { limit, waiting_for: missing, goes_on }, services, subjects)
         .await)
 }

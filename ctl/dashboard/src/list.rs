@@ -47,7 +47,8 @@ pub fn filter_box(route: &Route, label: &str) -> Markup {
 pub fn paginate<'a, T>(route: &Route, rows: &'a [T]) -> (&'a [T], Markup) {
     let last = rows.len().div_ceil(PAGE_ROWS).max(1);
     let page = route.get("page").and_then(|page| page.parse::<usize>().ok()).unwrap_or(1).clamp(1, last);
-    let (start, end) = ((page - 1) * PAGE_ROWS, (page * PAGE_ROWS).min(rows.len()));
+    let start = (page - 1) * PAGE_ROWS;
+    let end = (page * PAGE_ROWS).min(rows.len());
     let href = |page: usize| route.clone().with("page", &page.to_string()).href();
     let footer = html! {
         @if last > 1 {

@@ -67,7 +67,8 @@ where
 /// Runs a command with the identity of a session, until it ends or the session does.
 pub async fn command(session: &Session, invocation: Invocation) -> Output {
     let failed = |failure| Output { stdout: Vec::new(), result: Err(failure) };
-    let (own, Invocation { arguments, input, idempotency, output_limit }) = (session.clone(), invocation);
+    let own = session.clone();
+    let Invocation { arguments, input, idempotency, output_limit } = invocation;
     let limit = output_limit.unwrap_or(console::MAX_CAPTURED_BYTES);
     let running = spawn(move || async move {
         let (result, stdout) =
@@ -113,7 +114,9 @@ async fn run(
     let Cli { global, verb } = parse(arguments)?;
     let mut client = Client::with_connection(&session.connection, global.timeout.unwrap_or(TIMEOUT));
     client.set_idempotency(idempotency);
-    let (out, stale, timeout, yes) =
-        (Printer::new(Format::Json, true, true), global.stale, global.timeout, global.yes);
+    let out = Printer::new(Format::Json, true, true);
+    let stale = global.stale;
+    let timeout = global.timeout;
+    let yes = global.yes;
     command::with_cluster(&mut Run { client, out, own: None, stale, timeout, yes }, verb).await
 }

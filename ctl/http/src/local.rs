@@ -174,7 +174,8 @@ async fn authenticate(State(shared): State<Arc<Shared>>, mut request: Request, n
     if shared.read_only && !request.method().is_safe() {
         return refusal(StatusCode::FORBIDDEN, read_only::CODE, read_only::MESSAGE, read_only::HINT);
     }
-    let (connection, user) = (shared.connection.clone(), shared.user.clone());
+    let connection = shared.connection.clone();
+    let user = shared.user.clone();
     request.extensions_mut().insert(Session {
         connection,
         user,

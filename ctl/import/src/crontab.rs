@@ -41,8 +41,11 @@ pub fn import(path: &str, options: &CrontabOptions) -> Result<Imported, ImportEr
     let mut notes = Vec::new();
     let origin = Origin::of(Path::new(path), &lines, options, &mut notes).map_err(invalid)?;
     notes.extend(DIFFERENCES.map(str::to_owned));
-    let (mut variables, mut names, mut drafts) = (BTreeMap::new(), Names::default(), Vec::new());
-    let (mut secrets, mut variable_bytes) = (Names::default(), 0);
+    let mut variables = BTreeMap::new();
+    let mut names = Names::default();
+    let mut drafts = Vec::new();
+    let mut secrets = Names::default();
+    let mut variable_bytes = 0;
     for (number, line) in &lines {
         let place = format!("{path}:{number}");
         match line {

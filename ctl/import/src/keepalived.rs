@@ -58,8 +58,10 @@ type Peers<'a> = Vec<(&'a Host<'a>, Router)>;
 /// Converts the files of one or more hosts.
 pub fn import(sources: &[Source<'_>]) -> Result<Imported, ImportError> {
     let hosts = hosts(sources)?;
-    let (mut notes, mut all) = (Vec::new(), Vec::<Peers<'_>>::new());
-    let (mut skipped, mut selected) = (BTreeSet::new(), BTreeSet::new());
+    let mut notes = Vec::new();
+    let mut all = Vec::<Peers<'_>>::new();
+    let mut skipped = BTreeSet::new();
+    let mut selected = BTreeSet::new();
     let mut positions: BTreeMap<String, usize> = BTreeMap::new();
     for host in &hosts {
         let expanded = preprocess::expand(host.source.path, host.id.as_deref())?;

@@ -117,7 +117,9 @@ pub fn read_all(
     for imported in &all {
         for name in imported.services.iter().filter_map(|part| part.entry.name.as_ref()) {
             if let Some(first) = seen.insert(name, &imported.source) {
-                let (name, first, second) = (name.clone(), first.to_owned(), imported.source.clone());
+                let name = name.clone();
+                let first = first.to_owned();
+                let second = imported.source.clone();
                 return Err(ImportError::Duplicate { name, first, second });
             }
         }

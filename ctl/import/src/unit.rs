@@ -42,7 +42,8 @@ pub fn import(found: &Found) -> Result<Imported, String> {
     let kind = kind.as_deref();
     let env = reader.environment()?;
     // These check whether a file sets variables, so they must run before the environment settings are consumed.
-    let (mut command, before) = (reader.command(&env)?, reader.commands_before(&env)?);
+    let mut command = reader.command(&env)?;
+    let before = reader.commands_before(&env)?;
     let reload = reader.reload(kind, &env)?;
     let kept = foreground::kept(&command).filter(|_| kind == Some("forking"));
     let kind = if kept.is_some() { Some("simple") } else { kind };
@@ -57,7 +58,8 @@ pub fn import(found: &Found) -> Result<Imported, String> {
     let exec = ExecEntry { reload, ..reader.exec(command, env) };
     let needs = reader.needs()?;
     let mut tasks = reader.before(before, &exec);
-    let (health, restart) = (reader.readiness(kind), reader.restart_when(kind));
+    let health = reader.readiness(kind);
+    let restart = reader.restart_when(kind);
     tasks.push(TaskEntry { restart, ..main_task(exec, health) });
     let entry = ServiceEntry {
         stop_timeout: reader.stop_timeout(),
@@ -178,7 +180,8 @@ impl Reader {
             ("LogsDirectory", "/var/log", 0),
             ("CacheDirectory", "/var/cache", 0),
         ];
-        let (mut settings, mut paths) = (self.settings.clone(), Vec::new());
+        let mut settings = self.settings.clone();
+        let mut paths = Vec::new();
         for (key, base, with_key) in kinds {
             let names = self.specifiers.expand(&settings.all("Service", key).join(" ")).0;
             paths.extend(names.split_whitespace().skip(with_key).map(|name| format!("-{base}/{name}")));

@@ -20,7 +20,8 @@ pub fn numbers(version: &str) -> Vec<u32> {
 
 /// The obstacles in the system of one host.
 pub fn of_system(host: &Host) -> Vec<String> {
-    let (facts, mut found) = (&host.facts, Vec::new());
+    let facts = &host.facts;
+    let mut found = Vec::new();
     if !facts.is_privileged() {
         found.push(
             "sudo is missing or asks for a password; log in as root, or allow sudo with NOPASSWD".to_owned(),

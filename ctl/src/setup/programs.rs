@@ -144,7 +144,8 @@ impl Program {
 
     /// The obstacles on one host. A server that is running may be in use, so `setup` never stops one.
     pub fn obstacles(&self, host: &Host) -> Vec<String> {
-        let (facts, mut found) = (&host.facts, Vec::new());
+        let facts = &host.facts;
+        let mut found = Vec::new();
         for package in self.missing(facts).iter().filter(|it| facts.version("available", it).is_none()) {
             found.push(format!(
                 "apt finds no package {package}; check the name, and run 'apt-get update' there"

@@ -109,8 +109,9 @@ async fn poll_progress(remote: Remote, member: &Host) -> Result<Progress, Failur
 }
 
 fn progress(facts: &Facts) -> Option<Progress> {
-    let (backups, status, base) =
-        (facts.json("backups")?, facts.json("status")?, facts.json("recovery")?["base"].as_u64());
+    let backups = facts.json("backups")?;
+    let status = facts.json("status")?;
+    let base = facts.json("recovery")?["base"].as_u64();
     let exists =
         |it: &&Value| it["condition"].as_str().map(BackupCondition::from) != Some(BackupCondition::Closed);
     let mut progress = Progress::default();

@@ -48,7 +48,9 @@ pub struct Setup<'a> {
 
 impl Setup<'_> {
     pub async fn run(mut self) -> Result<Exit, Failure> {
-        let (mut checked, mut steps, mut warnings) = (self.check().await?, Vec::new(), Vec::new());
+        let mut checked = self.check().await?;
+        let mut steps = Vec::new();
+        let mut warnings = Vec::new();
         if checked.plan.starts_nodes() && !self.args.dry_run {
             steps.extend(self.prepare(&mut checked).await?);
             checked = self.check().await?;
@@ -92,7 +94,8 @@ impl Setup<'_> {
                 );
                 self.warn(&mut report.warnings, &[warning]);
             }
-            (report.profile, report.voters) = (Some(cluster.profile), Some(cluster.voters));
+            report.profile = Some(cluster.profile);
+            report.voters = Some(cluster.voters);
             report.nodes = cluster.nodes.into_iter().map(|node| node.name).collect();
             if let Some(rebuild) = &self.request.rebuild {
                 let member = &checked.hosts[checked.plan.member()];
@@ -126,7 +129,8 @@ impl Setup<'_> {
         if let Some(risk) = upgrade::quorum_risk(plan, hosts).filter(|_| !self.yes) {
             confirmation::confirm(self.out, risk).await?;
         }
-        let (executor, mut done) = (self.executor(plan, "", ""), Vec::new());
+        let executor = self.executor(plan, "", "");
+        let mut done = Vec::new();
         for (index, action) in plan.steps.iter().filter(|(_, action)| action.is_upgrade()) {
             executor.step(hosts, *index, action).await.map_err(|error| failed(vec![error]))?;
             self.out.note(&hosts[*index].about("check the cluster"));
@@ -234,7 +238,8 @@ impl Setup<'_> {
         let is_named = rebuild.is_none() || existing.is_some();
         let name = self.args.name.clone().or(existing.filter(|name| is_valid_name(name)));
         let name = name.unwrap_or_else(|| DEFAULT_NAME.to_owned());
-        let (mut endpoints, mut replaces_context) = (None, false);
+        let mut endpoints = None;
+        let mut replaces_context = false;
         let awaits_cluster = plan.starts_nodes() || (plan.upgrades_nodes() && cluster.is_none());
         if !hosts.is_empty() && !awaits_cluster && is_named {
             let mut context = contexts.iter().find(|it| it.name == name);

@@ -28,7 +28,8 @@ pub async fn hosts(
     let surveys = all.iter().zip(logins).enumerate().map(|(index, (destination, login))| {
         survey(remote, request, destination, login, index >= staying.len())
     });
-    let (mut hosts, mut obstacles) = (Vec::new(), Vec::new());
+    let mut hosts = Vec::new();
+    let mut obstacles = Vec::new();
     for (destination, surveyed) in all.iter().zip(join_all(surveys).await) {
         match surveyed {
             Ok(host) => hosts.push(host),
@@ -95,7 +96,9 @@ pub async fn slowest_link(remote: Remote, hosts: &[Host], plan: &Plan) -> Result
     let addresses: Vec<String> = plan.addresses.iter().map(|(_, address)| address.to_string()).collect();
     let words: Vec<&str> = ["measure"].into_iter().chain(addresses.iter().map(String::as_str)).collect();
     let results = join_all(plan.addresses.iter().map(|(index, _)| remote.call(&hosts[*index], &words))).await;
-    let (mut slowest, mut missed, mut obstacles) = (Duration::ZERO, Vec::new(), Vec::new());
+    let mut slowest = Duration::ZERO;
+    let mut missed = Vec::new();
+    let mut obstacles = Vec::new();
     for (&(index, own), result) in plan.addresses.iter().zip(results) {
         let measured = match result {
             Ok(measured) => measured,

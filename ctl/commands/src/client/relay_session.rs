@@ -66,7 +66,8 @@ impl RelaySession {
             return Err(cannot_run(std::io::ErrorKind::BrokenPipe));
         };
         let mut stdout = BufReader::new(stdout);
-        let (mut output, mut errors) = (Vec::new(), Vec::new());
+        let mut output = Vec::new();
+        let mut errors = Vec::new();
         let deadline = Instant::now() + LOGIN_TIMEOUT;
         let start = async {
             if read_greeting(&mut stdout, &mut output).await { Ok(()) } else { Err(ssh.wait().await.ok()) }
@@ -90,7 +91,8 @@ impl RelaySession {
 
     /// Connects `stream` to the agent until either side closes. Returns a description of the end.
     pub(super) async fn carry(mut self, stream: DuplexStream) -> String {
-        let ((mut requests, mut responses), mut errors) = (split(stream), Vec::new());
+        let (mut requests, mut responses) = split(stream);
+        let mut errors = Vec::new();
         let both = async {
             tokio::select! {
                 _ = copy(&mut requests, &mut self.stdin) => {}

@@ -29,7 +29,8 @@ pub async fn audit(run: &mut Run, args: AuditArgs) -> Result<Exit, Failure> {
     let limit = match &args.since {
         Some(since) => {
             let (revision, since_ms) = parse_since(since, clock::wall_ms())?;
-            (request.after_revision, request.since_ms) = (revision, since_ms);
+            request.after_revision = revision;
+            request.since_ms = since_ms;
             // Skip all records of that revision.
             request.after_sequence = if revision > 0 { u32::MAX } else { 0 };
             args.limit.unwrap_or(u32::MAX)
@@ -69,7 +70,8 @@ async fn print(run: &mut Run, request: &mut pb::ReadAuditRequest, limit: u32) ->
             run.out.note(&format!("{} no longer retains {} older records", page.answered_by, page.missing));
         }
         for record in page.records {
-            (request.after_revision, request.after_sequence) = (record.revision, record.sequence);
+            request.after_revision = record.revision;
+            request.after_sequence = record.sequence;
             run.out.show_item(&Record::from(record))?;
             printed += 1;
         }

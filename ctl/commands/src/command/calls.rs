@@ -22,7 +22,8 @@ pub async fn signal(run: &mut Run, args: SignalArgs) -> Result<Exit, Failure> {
     let (names, signal) = names_and_last(&args.names, "the signal, as in 'signal web HUP'")?;
     let mut tasks = Vec::new();
     for (Instance { service, index }, task) in targets(run, names, args.task).await? {
-        let (signal, all_processes) = (signal.to_owned(), args.all);
+        let signal = signal.to_owned();
+        let all_processes = args.all;
         let request = pb::SignalRequest { service, index, task, signal, all_processes, local_only: false };
         match run.client.signal(request).await {
             Ok(reply) => tasks.extend(reply.tasks),

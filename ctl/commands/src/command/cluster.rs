@@ -45,7 +45,9 @@ pub async fn cluster(run: &mut Run, verb: ClusterVerb) -> Result<Exit, Failure> 
 /// Validates all assignments before it changes anything.
 async fn change(run: &mut Run, assignments: &[String], detach: bool) -> Result<(), Failure> {
     let status = run.status().await?;
-    let (mut voters, mut timings, mut settings) = (Vec::new(), Vec::new(), Vec::new());
+    let mut voters = Vec::new();
+    let mut timings = Vec::new();
+    let mut settings = Vec::new();
     for text in assignments {
         match ingress::parse(text) {
             Some(setting) => settings.push(setting?),

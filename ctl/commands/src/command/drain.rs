@@ -143,7 +143,8 @@ fn all_drained(status: &pb::ClusterStatus, nodes: &[String]) -> Verdict {
 
 /// Waits until the nodes are empty or no more instances move. Returns the remaining instances.
 async fn while_moving(run: &mut Run, nodes: &[String]) -> Result<Vec<String>, Failure> {
-    let (limit, deadline) = (run.client.limit(), run.client.deadline());
+    let limit = run.client.limit();
+    let deadline = run.client.deadline();
     let mut still_since = None;
     loop {
         // When a whole site shuts down, its last nodes have no quorum.

@@ -127,14 +127,17 @@ fn about(services: Vec<String>, nodes: Vec<String>) -> pb::WatchRequest {
         Ok([only]) => (Some(only), Vec::new()),
         Err(all) => (None, all),
     };
-    let ((service, services), (node, nodes)) = (one_or_more(services), one_or_more(nodes));
+    let (service, services) = one_or_more(services);
+    let (node, nodes) = one_or_more(nodes);
     pb::WatchRequest { service, services, node, nodes, ..Default::default() }
 }
 
 async fn print(run: &mut Run, selection: Selection) -> Result<u64, Failure> {
-    let (follow, window) = (selection.request.follow, &selection.window);
+    let follow = selection.request.follow;
+    let window = &selection.window;
     let mut stream = run.client.watch(selection.request.clone()).await?;
-    let (mut printed, mut newest) = (0, VecDeque::new());
+    let mut printed = 0;
+    let mut newest = VecDeque::new();
     while let Some(event) = next(run, &mut stream, follow).await? {
         if !selection.includes(&event) {
             continue;
@@ -172,7 +175,8 @@ pub(super) async fn next(
     if follow {
         return stream.next(&mut run.client).await;
     }
-    let (limit, deadline) = (run.client.limit(), run.client.deadline());
+    let limit = run.client.limit();
+    let deadline = run.client.deadline();
     let late = |_| Failure::TimedOut { limit, waiting_for: vec!["the events".to_owned()], goes_on: false };
     tokio::time::timeout_at(deadline, stream.next(&mut run.client)).await.map_err(late)?
 }

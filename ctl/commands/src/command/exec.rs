@@ -29,7 +29,8 @@ pub async fn exec(run: &mut Run, args: ExecArgs) -> Result<Exit, Failure> {
     let task = args.task.unwrap_or_default();
     let terminal = args.tty.then(screen::describe).transpose()?;
     let in_terminal = terminal.is_some();
-    let (command, on_host) = (args.command, args.on_host);
+    let command = args.command;
+    let on_host = args.on_host;
     let order = pb::ExecOrder { service, index, task, command, local_only: false, terminal, on_host };
     let mut session = match run.client.exec(order.clone()).await {
         Err(refusal) if matches!(&refusal, Failure::Remote { code, .. } if code == choice::WHICH_INSTANCE) => {

@@ -74,7 +74,8 @@ fn read_ca_file(path: &Path) -> Result<String, Failure> {
     } else {
         Box::new(local::open(path).map_err(|error| unusable(error.to_string()))?)
     };
-    let (mut pem, limit) = (Vec::new(), u64::try_from(MAX_HOOK_BYTES + 1).unwrap_or(u64::MAX));
+    let mut pem = Vec::new();
+    let limit = u64::try_from(MAX_HOOK_BYTES + 1).unwrap_or(u64::MAX);
     reader.take(limit).read_to_end(&mut pem).map_err(|error| unusable(error.to_string()))?;
     if pem.len() > MAX_HOOK_BYTES {
         let kib = MAX_HOOK_BYTES / 1024;

@@ -175,7 +175,8 @@ pub(super) async fn next(
     stream: &mut LogStream,
     client: &mut Client,
 ) -> Result<Option<pb::LogLine>, Failure> {
-    let (limit, deadline) = (client.limit(), client.deadline());
+    let limit = client.limit();
+    let deadline = client.deadline();
     let late = |_| Failure::TimedOut { limit, waiting_for: vec!["the output".to_owned()], goes_on: false };
     tokio::time::timeout_at(deadline, stream.next(client)).await.map_err(late)?
 }

@@ -122,7 +122,8 @@ pub(super) async fn check_names(run: &mut Run, nodes: &[String]) -> Result<(), F
 }
 
 pub(super) async fn request(run: &mut Run, node: &str, act: Act) -> Result<pb::ActReply, Failure> {
-    let (node, conditions) = (node.to_owned(), run.client.conditions());
+    let node = node.to_owned();
+    let conditions = run.client.conditions();
     let request = pb::ActOnNodeRequest { node, act: Some(act), conditions, ..Default::default() };
     run.client.act_on_node(request).await.map(|reply| run.client.keep_plan(reply))
 }

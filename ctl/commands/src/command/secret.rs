@@ -130,7 +130,8 @@ async fn put(
 /// Restarts these services, and waits until they run unless they are stopped.
 async fn restart_services(run: &mut Run, services: &[String], detach: bool) -> Result<(), Failure> {
     for service in services {
-        let (service, act) = (service.clone(), Some(Act::Restart(true)));
+        let service = service.clone();
+        let act = Some(Act::Restart(true));
         let request = pb::ActOnServiceRequest { service, act, ..Default::default() };
         run.client.act_on_service(request).await?;
     }

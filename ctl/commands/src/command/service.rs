@@ -184,7 +184,9 @@ async fn annotate(run: &mut Run, service: &str, annotations: &[String]) -> Resul
                 Some(value) => format!("{service}: {key} is {value}"),
                 None => format!("{service}: {key} is removed"),
             };
-            let (service, key, value) = (service.clone(), key.clone(), value.clone());
+            let service = service.clone();
+            let key = key.clone();
+            let value = value.clone();
             let request = pb::AnnotateRequest { service: service.clone(), key, value, ..Default::default() };
             let reply = run.client.annotate(request).await?;
             outcomes.push(Outcome::new(reply, &service, &message));

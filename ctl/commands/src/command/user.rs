@@ -143,7 +143,8 @@ pub(super) fn keep(
     let failed = |source| Failure::Io { doing: "writing the context file", source };
     end.write_secret(text, replaces).map_err(failed)?;
     let context = Some(out.display().to_string());
-    let (name, certificate) = (name.to_owned(), issued.id);
+    let name = name.to_owned();
+    let certificate = issued.id;
     run.out.show(&NewContext { name, role, certificate, ends: Some(ends.clone()), context })?;
     let usage = match end {
         OutputPath::File { .. } => format!("; use it with\n  musterctl --context {} status", out.display()),

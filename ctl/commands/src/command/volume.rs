@@ -62,7 +62,8 @@ fn find<'a>(status: &'a pb::ClusterStatus, target: &Target) -> Result<&'a pb::Vo
         target.volume.is_empty() || set.volumes.iter().any(|volume| volume.name == target.volume)
     };
     volume::set_of(status, &target.service).filter(has_volume).ok_or_else(|| {
-        let (name, known) = (target.to_string(), crate::complete::volume_names(status));
+        let name = target.to_string();
+        let known = crate::complete::volume_names(status);
         let nearest = nearest_name(&name, known.iter().map(String::as_str));
         Failure::NoSuch { kind: "volume", name, nearest }
     })
@@ -119,7 +120,8 @@ async fn move_copy(
 
 /// Shows the extent of the loss, and asks before writes are given up.
 async fn confirm_loss(run: &mut Run, target: &Target, node: &str, accept_loss: bool) -> Result<(), Failure> {
-    let (status, service) = (run.client.get_status(false).await?, &target.service);
+    let status = run.client.get_status(false).await?;
+    let service = &target.service;
     find_node(&status, node)?;
     let copies = &find(&status, target)?.copies;
     let Some(copy) = copies.iter().find(|copy| copy.node == node) else {
@@ -154,8 +156,8 @@ async fn confirm_loss(run: &mut Run, target: &Target, node: &str, accept_loss: b
 }
 
 async fn promote(run: &mut Run, target: &Target, node: &str, detach: bool) -> Result<(), Failure> {
-    let (reply, service) =
-        (administer(run, target, AdminAct::AcceptLoss(node.to_owned())).await?, &target.service);
+    let reply = administer(run, target, AdminAct::AcceptLoss(node.to_owned())).await?;
+    let service = &target.service;
     if detach {
         return run.acted(reply, &target.to_string(), "");
     }
@@ -183,7 +185,8 @@ async fn snapshot(run: &mut Run, target: &Target, remove: bool, detach: bool) ->
 }
 
 async fn restore(run: &mut Run, target: &Target, detach: bool) -> Result<(), Failure> {
-    let (status, service) = (run.client.get_status(false).await?, &target.service);
+    let status = run.client.get_status(false).await?;
+    let service = &target.service;
     if target.volume.is_empty() {
         return Err(Failure::Usage(format!("name one volume, as in {service}/data")));
     }
@@ -207,7 +210,8 @@ async fn restore(run: &mut Run, target: &Target, detach: bool) -> Result<(), Fai
     if detach || !runs {
         return run.acted(reply, &target.to_string(), "");
     }
-    let (mut running, request) = (Running::new(vec![service.clone()]), snapshot.request);
+    let mut running = Running::new(vec![service.clone()]);
+    let request = snapshot.request;
     let evaluate = |status: &pb::ClusterStatus, set: &pb::VolumeSetStatus, now| match (
         volume::restored(set, &target.volume, request),
         running.evaluate(status, now),

@@ -43,7 +43,8 @@ pub(super) async fn set_count(run: &mut Run, count: VoterCount, detach: bool) ->
 }
 
 pub(super) async fn pin(run: &mut Run, args: PinArgs, pin: pb::VotePin) -> Result<(), Failure> {
-    let (status, names) = (run.status().await?, each_once(&args.nodes));
+    let status = run.status().await?;
+    let names = each_once(&args.nodes);
     names.iter().try_for_each(|name| find_node(&status, name).map(drop))?;
     let mut replies = Vec::new();
     for name in &names {

@@ -54,7 +54,8 @@ async fn on_thread<T: Send + 'static>(
     };
     let input =
         CAPTURE.try_with(|capture| std::mem::take(&mut capture.borrow_mut().input)).unwrap_or_default();
-    let (waiting, (sender, result)) = (Arc::new(()), oneshot::channel());
+    let waiting = Arc::new(());
+    let (sender, result) = oneshot::channel();
     let capture = Capture { input, request: Some(Arc::downgrade(&waiting)), ..Capture::default() };
     let run = move || {
         let result = CAPTURE.sync_scope(Rc::new(RefCell::new(capture)), work);

@@ -66,7 +66,8 @@ pub fn select(name: &str, environment: &Environment) -> Result<(), Failure> {
 /// If the configuration defines the name in another way, or a file cannot be written.
 pub fn store(name: &str, endpoints: &[String], environment: &Environment) -> Result<(), Failure> {
     let path = environment.config_path();
-    let (config, file) = (user_config(&path)?, ssh_file(name));
+    let config = user_config(&path)?;
+    let file = ssh_file(name);
     let by_hand = || {
         let path = path.display();
         Failure::Usage(format!("cannot edit {path}; set endpoints = {endpoints:?} in its context '{name}'"))

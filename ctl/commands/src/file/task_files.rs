@@ -25,7 +25,8 @@ fn key(task: &str, index: usize, name: &str) -> String {
 
 /// Replaces each `source` with `content`. Relative paths start at `directory`.
 pub fn read_sources(service: &mut ServiceEntry, directory: &Path) -> Result<Sources, SpecError> {
-    let (mut sources, mut room) = (Sources::new(), MAX_SERVICE_FILES_BYTES);
+    let mut sources = Sources::new();
+    let mut room = MAX_SERVICE_FILES_BYTES;
     for (position, task) in service.task.iter_mut().enumerate() {
         let name = task.name.as_ref().map_or_else(|| format!("#{}", position + 1), ToString::to_string);
         for (index, file) in task.files.iter_mut().enumerate().filter(|(_, file)| file.content.is_none()) {

@@ -278,7 +278,9 @@ fn length(text: &str) -> usize {
 
 /// Breaks text at spaces; a word longer than the width gets its own line. Control characters are escaped.
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
-    let (mut lines, mut line, mut used) = (Vec::new(), String::new(), 0);
+    let mut lines = Vec::new();
+    let mut line = String::new();
+    let mut used = 0;
     for word in text.split_whitespace().map(one_line) {
         if used > 0 && used + 1 + length(&word) > width {
             lines.push(std::mem::take(&mut line));

@@ -51,8 +51,10 @@ impl View for SnapshotInspected {
                 + "\nNot verified: which cluster and time it is from, whether its content is intact,\n\
                    and whether your key decrypts it. Add --key FILE to verify all of these.\n";
         };
-        let (nodes, services, secrets, users) =
-            (content.nodes, content.services, content.secrets, content.users);
+        let nodes = content.nodes;
+        let services = content.services;
+        let secrets = content.secrets;
+        let users = content.users;
         rows.extend([
             ("cluster", format!("{} ({})", content.cluster, content.cluster_id)),
             ("created", format!("{} ({})", content.created, relative(content.created_ms, screen.now_ms))),

@@ -92,7 +92,8 @@ pub fn lines(change: &Change) -> Vec<String> {
 
 fn lines_within(change: &Change, limit: Duration) -> Vec<String> {
     let [before, after] = [&change.before, &change.after].map(|side| side.as_ref().and_then(Value::as_str));
-    let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
+    let before = before.unwrap_or_default();
+    let after = after.unwrap_or_default();
     if change.is_of_file() && (before.contains('\n') || after.contains('\n')) {
         return by_line(&change.key, before, after, limit);
     }

@@ -52,7 +52,8 @@ fn services(backups: &DataBackups) -> Table {
     };
     let cell = |text: Option<String>| Cell::from(text.unwrap_or_default());
     for backup in &backups.services {
-        let (window, last) = (backup.restorable.as_ref(), backup.last_backup.as_ref());
+        let window = backup.restorable.as_ref();
+        let last = backup.last_backup.as_ref();
         table.row([
             backup.service.as_str().into(),
             cell(backup.method.clone()),

@@ -86,7 +86,8 @@ impl View for JobList {
             .wide("LAST SUCCESS")
             .wide("REASON");
         for job in &self.jobs {
-            let (status, last) = (&job.status, job.status.last.as_ref());
+            let status = &job.status;
+            let last = job.status.last.as_ref();
             table.row([
                 job.name.as_str().into(),
                 Cell::state(&job.state),

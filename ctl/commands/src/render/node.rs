@@ -97,9 +97,11 @@ fn reserved(node: &Node) -> String {
     if node.capacity.cpu_millis == 0 && node.capacity.memory_mib == 0 {
         return String::new();
     }
-    let (used, all) = (node.used, node.capacity);
+    let used = node.used;
+    let all = node.capacity;
     let cpus = |millis: u32| f64::from(millis) / 1000.0;
-    let (reserved, total) = (cpus(used.cpu_millis), cpus(all.cpu_millis));
+    let reserved = cpus(used.cpu_millis);
+    let total = cpus(all.cpu_millis);
     format!("{reserved} of {total} CPUs, {} of {} MiB", used.memory_mib, all.memory_mib)
 }
 

@@ -129,8 +129,10 @@ impl View for DrillReport {
         let mut table = table.right("START").right("HEALTH").right("TOTAL").right("RTO").fixed("RESULT");
         for recovery in &self.recoveries {
             let [detect, place, start, health] = phases(recovery).map(|ms| Cell::from(measured(ms)));
-            let (total, rto) = (measured(recovery.total_ms).into(), objective(recovery.rto_ms).into());
-            let (instance, nodes) = (recovery.instance.as_str().into(), nodes(recovery).into());
+            let total = measured(recovery.total_ms).into();
+            let rto = objective(recovery.rto_ms).into();
+            let instance = recovery.instance.as_str().into();
+            let nodes = nodes(recovery).into();
             table.row([instance, nodes, detect, place, start, health, total, rto, result(recovery)]);
         }
         let mut text =

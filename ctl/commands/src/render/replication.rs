@@ -154,7 +154,8 @@ fn paint(replica: &Replica) -> Paint {
 
 fn remarks_of(replica: &Replica, now_ms: u64) -> impl Iterator<Item = Cell> {
     let warn = |text: String| Cell::painted(text, Paint::Warn);
-    let (pending, is_down) = (&replica.pending_restart, replica.state == ReplicaState::Down);
+    let pending = &replica.pending_restart;
+    let is_down = replica.state == ReplicaState::Down;
     let reported = replica
         .reported
         .as_deref()

@@ -9,10 +9,8 @@ use crate::output::{Paint, Screen, Table, View};
 
 fn next_step(progress: &Progress, screen: &Screen) -> Option<String> {
     let name = &progress.name;
-    let (resume, revert) = (
-        format!("musterctl service rollout resume {name}"),
-        format!("musterctl service rollout revert {name}"),
-    );
+    let resume = format!("musterctl service rollout resume {name}");
+    let revert = format!("musterctl service rollout revert {name}");
     match progress.rollout.state {
         RolloutState::Paused => Some(screen.wrap(&rollout::remedy(name), 0).join("\n")),
         RolloutState::Canary => Some(format!("to update the rest: {resume}\nto revert:          {revert}")),

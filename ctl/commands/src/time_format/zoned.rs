@@ -11,7 +11,8 @@ const EXAMPLES: &str = "such as '2026-03-01 12:00+01' or 2026-03-01T11:00:00Z";
 pub fn parse_zoned(text: &str) -> Result<Timestamp, String> {
     let text = text.trim().to_ascii_uppercase();
     let without_name = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let (time, name) = (without_name.trim_end(), &text[without_name.len()..]);
+    let time = without_name.trim_end();
+    let name = &text[without_name.len()..];
     let zone = if matches!(name, "UTC" | "GMT") { "Z" } else { name };
     // date(1) and Git print a space before the offset.
     match format!("{time}{zone}").replace(" +", "+").replace(" -", "-").parse::<jiff::Timestamp>() {

@@ -84,11 +84,13 @@ impl FirstBackups {
                 hint: None,
             });
         };
-        let (mut missing, mut faults) = (Vec::new(), BTreeMap::new());
+        let mut missing = Vec::new();
+        let mut faults = BTreeMap::new();
         for backup in backups.services.iter().filter(|it| !has_own_archive(it)) {
             use BackupCondition::{Failing, Gap, Pending, Stale, Untested};
             let Ok(service) = find_service(status, &backup.service) else { continue };
-            let (subject, is_job) = (format!("service {}", service.name), service.job.is_some());
+            let subject = format!("service {}", service.name);
+            let is_job = service.job.is_some();
             match backup.condition {
                 Failing | Gap | Stale | Untested => {
                     drop(faults.insert(subject, backup.reason.clone().unwrap_or_default()))

@@ -124,7 +124,8 @@ pub fn gone(status: &pb::ClusterStatus, name: &str) -> Verdict {
 /// There is a leader and a majority of voters.
 pub fn quorum(status: &pb::ClusterStatus) -> Verdict {
     if status.margin < 0 {
-        let (alive, all) = (status.voters_alive, status.voters);
+        let alive = status.voters_alive;
+        let all = status.voters;
         Verdict::Waiting(vec![format!("a majority of voters ({alive} of {all} are alive)")])
     } else if status.leader.is_empty() {
         Verdict::Waiting(vec!["a leader".to_owned()])

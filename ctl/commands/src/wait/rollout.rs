@@ -11,7 +11,8 @@ use crate::run::find_service;
 /// spec.
 pub fn ended(service: &pb::ServiceStatus, declared: Option<u64>) -> Option<Failure> {
     let rollout = service.rollout_status.as_ref()?;
-    let (name, why) = (&service.name, &rollout.message);
+    let name = &service.name;
+    let why = &rollout.message;
     let (message, hint) = match rollout.state() {
         RolloutState::Paused => {
             let mut hint = release_remedy(&service.clone().into()).unwrap_or_else(|| remedy(name));

@@ -25,7 +25,8 @@ pub async fn until(
     evaluate: impl Fn(&pb::ListRoutesReply) -> Verdict,
 ) -> Result<pb::ListRoutesReply, Failure> {
     let progress = Progress::new(run.out.draws_progress());
-    let (mut missing, mut fewest) = (Vec::new(), usize::MAX);
+    let mut missing = Vec::new();
+    let mut fewest = usize::MAX;
     for look in 0.. {
         match run.client.list_routes(request.clone()).await {
             Ok(list) => match evaluate(&list) {

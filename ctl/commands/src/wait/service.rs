@@ -193,7 +193,8 @@ impl Running {
             return vec![release];
         }
         let since = self.since.max(service.rollout);
-        let (mut missing, mut ended) = (self.draining_predecessors(service), 0);
+        let mut missing = self.draining_predecessors(service);
+        let mut ended = 0;
         if rollout::awaits_evidence(service) {
             missing.push(format!("the new version of {} to serve a request", service.name));
         }
@@ -240,7 +241,8 @@ impl Running {
         let counts = service.running + ended >= service.wanted
             && (!self.healthy || service.healthy + ended >= service.wanted);
         if missing.is_empty() && !(counts && (service.state() == ServiceState::Running || ended > 0)) {
-            let (running, wanted) = (service.running, service.wanted);
+            let running = service.running;
+            let wanted = service.wanted;
             let state = format!("{}, {running} of {wanted} running", service.state);
             missing.push(format!("{} ({state}{})", service.name, after_colon(&service.reason)));
         }

@@ -65,7 +65,8 @@ pub(super) fn preparation(status: &pb::ClusterStatus, service: &pb::ServiceStatu
 
 /// The copy on `request.from` has been replaced, and both copies are current.
 pub fn moved(set: &pb::VolumeSetStatus, request: &pb::VolumeMoveStatus) -> Verdict {
-    let (service, from) = (&set.service, &request.from);
+    let service = &set.service;
+    let from = &request.from;
     let old = set.copies.iter().find(|copy| copy.node == *from);
     if set.moving.is_some() {
         Verdict::Waiting(vec![format!(
@@ -148,7 +149,8 @@ impl Copying {
         missing: &[String],
         now: Instant,
     ) -> bool {
-        let (mut percents, mut patience) = (Vec::new(), Duration::ZERO);
+        let mut percents = Vec::new();
+        let mut patience = Duration::ZERO;
         for set in &status.volume_sets {
             let subject = subject(set);
             let Some(step) = missing.iter().find_map(|line| line.strip_prefix(&subject)) else { continue };
@@ -165,7 +167,8 @@ impl Copying {
         }
         let has_advanced = percents != self.percents;
         if has_advanced {
-            (self.percents, self.until) = (percents, Some(now + patience));
+            self.percents = percents;
+            self.until = Some(now + patience);
         }
         !self.percents.is_empty() && self.until.is_some_and(|until| now <= until)
     }

@@ -13,7 +13,8 @@ use crate::{Context, LoadError, Loaded, widget};
 /// Renders the form of an action on the node or service in the parameter `name`. `spec` is the spec to edit, if any.
 pub fn form(context: &Context<'_>, action: Action, spec: Option<Loaded<'_, Spec>>) -> Markup {
     let name = context.route.get("name").unwrap_or_default();
-    let (node, service) = (format!("/v1/nodes/{}", encode(name)), format!("/v1/services/{}", encode(name)));
+    let node = format!("/v1/nodes/{}", encode(name));
+    let service = format!("/v1/services/{}", encode(name));
     let frame = |label: &str, base: &str, description: &str, fields: Markup| {
         html! {
             div data-url={ (base) "/" (action.name()) } data-title={ (label) " " (name) } data-label=(label) {

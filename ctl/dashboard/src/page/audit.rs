@@ -14,7 +14,8 @@ pub fn render(context: &Context<'_>, records: Loaded<'_, [Record]>) -> Markup {
         let notice = html! { .card { (widget::forbidden("Reading the audit trail")) } };
         return widget::page(context, "audit", "Audit", &notice);
     }
-    let (all, filter) = (records.unwrap_or_default(), Filter::of(context.route));
+    let all = records.unwrap_or_default();
+    let filter = Filter::of(context.route);
     let matches = |r: &&Record| {
         filter.matches(&[&r.actor, &r.verb, r.target.as_deref().unwrap_or_default(), r.outcome])
     };

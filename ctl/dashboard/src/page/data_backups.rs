@@ -93,7 +93,9 @@ fn table(context: &Context<'_>, services: &[&ServiceBackup]) -> Markup {
 }
 
 fn row(context: &Context<'_>, backup: &ServiceBackup) -> Markup {
-    let (name, now_ms, window) = (&backup.service, context.now_ms, backup.restorable.as_ref());
+    let name = &backup.service;
+    let now_ms = context.now_ms;
+    let window = backup.restorable.as_ref();
     let last = backup
         .last_backup
         .as_ref()

@@ -21,7 +21,8 @@ pub fn render(context: &Context<'_>, events: Loaded<'_, [Event]>) -> Markup {
 
 /// A filtered and paginated table. `flags` select the same events in `musterctl events`.
 pub(super) fn card(context: &Context<'_>, events: Loaded<'_, [Event]>, flags: &str) -> Markup {
-    let (all, filter) = (events.unwrap_or_default(), Filter::of(context.route));
+    let all = events.unwrap_or_default();
+    let filter = Filter::of(context.route);
     let matching: Vec<&Event> = all.iter().rev().filter(|e| filter.matches(&[&e.kind, &e.message])).collect();
     let (shown, pager) = list::paginate(context.route, &matching);
     let head = html! { th { "Time" } th.wide { "Kind" } th { "Message" } th.wide { "Object" } };

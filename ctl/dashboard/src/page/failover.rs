@@ -76,7 +76,8 @@ pub fn timeline(
 ) -> Markup {
     let Some(first) = all.first() else { return html! {} };
     let count = |state: RecoveryState| all.iter().filter(|recovery| recovery.state == state).count();
-    let (open, abandoned) = (count(RecoveryState::InProgress), count(RecoveryState::Abandoned));
+    let open = count(RecoveryState::InProgress);
+    let abandoned = count(RecoveryState::Abandoned);
     let healthy = all.len() - open - abandoned;
     let missed = all.iter().filter(|recovery| recovery.rto_missed).count();
     let tone = if open + missed + abandoned > 0 { Tone::Warn } else { Tone::Ok };
@@ -211,7 +212,8 @@ fn result(context: &Context<'_>, recovery: &Recovery) -> String {
 
 /// The card with one lane for each phase of a recovery.
 pub fn phases(context: &Context<'_>, recovery: &Recovery, extra: &Markup) -> Markup {
-    let (scale, phases) = (Scale::of(&[recovery]), chart::phases(recovery));
+    let scale = Scale::of(&[recovery]);
+    let phases = chart::phases(recovery);
     let target = recovery.to.as_deref().unwrap_or("the new node");
     let promotes = is_promotion(context, recovery);
     let describe = |name: &str| match name {

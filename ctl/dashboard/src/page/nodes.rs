@@ -13,7 +13,8 @@ use crate::{Context, chart, state, widget};
 
 /// Renders the list of nodes.
 pub fn render(context: &Context<'_>) -> Markup {
-    let (filter, zone) = (Filter::of(context.route), context.route.get("zone"));
+    let filter = Filter::of(context.route);
+    let zone = context.route.get("zone");
     let matching = by_severity(context.status.nodes.iter().filter(|node| {
         let own = state::zone(node);
         (zone.is_none() || zone == own)
@@ -101,8 +102,8 @@ pub(super) fn role<'a>(context: &Context<'_>, node: &'a Node) -> &'a str {
 /// The button that crashes or restarts a node of `muster dev`.
 pub(super) fn demo_button(context: &Context<'_>, node: &Node, class: &str) -> Markup {
     // Without a quorum, the state of a crashed node cannot change, so both buttons are offered.
-    let (is_up, is_known) =
-        (node.state == NodeState::Alive && node.agent != AgentState::Down, !context.status.cluster.stale);
+    let is_up = node.state == NodeState::Alive && node.agent != AgentState::Down;
+    let is_known = !context.status.cluster.stale;
     html! {
         @if context.is_demo {
             @if is_up { (widget::action(context, Action::Crash, &node.name, "Crash", class)) }

@@ -23,7 +23,8 @@ pub fn render(context: &Context<'_>, list: Loaded<'_, RecoveryList>) -> Markup {
 }
 
 fn all(context: &Context<'_>, list: &RecoveryList) -> Markup {
-    let (filter, service) = (Filter::of(context.route), context.route.get("service"));
+    let filter = Filter::of(context.route);
+    let service = context.route.get("service");
     let matching = newest_first(list.recoveries.iter().filter(|r| {
         let to = r.to.as_deref().unwrap_or_default();
         service.is_none_or(|service| r.service == service)

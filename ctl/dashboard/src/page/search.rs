@@ -12,7 +12,8 @@ const MAX_RESULTS: usize = 12;
 
 /// Renders the pages, services and nodes that match the parameter `q`; exact and prefix matches come first.
 pub fn fragment(context: &Context<'_>) -> Markup {
-    let (filter, query) = (Filter::of(context.route), context.route.get("q").unwrap_or_default().trim());
+    let filter = Filter::of(context.route);
+    let query = context.route.get("q").unwrap_or_default().trim();
     let pages = [
         ("Overview", Page::Overview),
         ("Services", Page::Services),
@@ -28,7 +29,8 @@ pub fn fragment(context: &Context<'_>) -> Markup {
     let mut found: Vec<(&str, &str, Page)> =
         pages.into_iter().map(|(name, page)| (name, "page", page)).collect();
     if !filter.is_empty() {
-        let (services, nodes) = (context.status.services.iter(), context.status.nodes.iter());
+        let services = context.status.services.iter();
+        let nodes = context.status.nodes.iter();
         found.extend(
             services.map(|s| (s.name.as_str(), "service", Page::Service(s.name.clone(), Tab::Summary))),
         );

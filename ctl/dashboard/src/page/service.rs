@@ -115,7 +115,8 @@ fn actions(context: &Context<'_>, service: &Service) -> Markup {
     if let Some(status) = &service.job {
         return job::actions(context, service, status, "");
     }
-    let (name, mode) = (&service.name, service.mode.as_str());
+    let name = &service.name;
+    let mode = service.mode.as_str();
     let is_promotable = mode == "promotable";
     let scale = html! { @if mode == "replicated" || is_promotable { (action(context, Action::Scale, name, "Scale", "")) } };
     if service.state == ServiceState::Stopped {

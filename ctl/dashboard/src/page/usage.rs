@@ -34,7 +34,8 @@ pub(super) fn card(key: &str, name: &str) -> Markup {
 
 /// Renders the usage of the service or node that the route's parameters name.
 pub fn fragment(context: &Context<'_>, samples: Loaded<'_, [Sample]>) -> Markup {
-    let (service, node) = (context.route.get("service"), context.route.get("node"));
+    let service = context.route.get("service");
+    let node = context.route.get("node");
     let all = samples.unwrap_or_default();
     let services =
         context.status.services.iter().filter(|found| service.is_none_or(|name| found.name == name));

@@ -116,7 +116,8 @@ pub(super) const QUORUM_LOST: &str = "The quorum would be lost, and exclusive se
 
 /// Renders the selection, and a placeholder for the result.
 pub fn render(context: &Context<'_>) -> Markup {
-    let (loss, filter) = (Loss::of(context.route), Filter::of(context.route));
+    let loss = Loss::of(context.route);
+    let filter = Filter::of(context.route);
     let alive = || context.status.nodes.iter().filter(|node| node.session.is_some());
     let zones: BTreeSet<&str> = alive().filter_map(state::zone).collect();
     // Zones that are named like their only node, as in `muster dev`, would repeat the row of nodes.
@@ -154,7 +155,8 @@ fn choices<'a>(
     key: &str,
     names: impl Iterator<Item = &'a str>,
 ) -> Markup {
-    let (selected, names) = (context.route.all(key), names.collect::<Vec<_>>());
+    let selected = context.route.all(key);
+    let names = names.collect::<Vec<_>>();
     let mut shown: BTreeSet<&str> = names.iter().copied().take(MAX_CHOICES).collect();
     shown.extend(selected.iter().copied());
     let hidden = names.iter().filter(|name| !shown.contains(**name)).count();

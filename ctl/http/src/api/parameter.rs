@@ -156,7 +156,8 @@ impl Kind {
 
 impl Parameter {
     fn new(name: &str, place: Place, kind: Kind, description: &str) -> Self {
-        let (name, description) = (name.to_owned(), description.to_owned());
+        let name = name.to_owned();
+        let description = description.to_owned();
         Self { name, place, kind, required: false, description, choices: Vec::new() }
     }
 

@@ -122,7 +122,8 @@ fn service_file(name: &str, spec: &[u8]) -> Result<Bytes, ApiFailure> {
     }
     // This also rejects text after the object, which could otherwise add a second service.
     let named: Named = serde_json::from_slice(spec).map_err(|error| {
-        let (line, column) = (error.line(), error.column());
+        let line = error.line();
+        let column = error.column();
         ApiFailure::bad_request(format!(
             "the body is not a service spec in JSON (line {line}, column {column})"
         ))
@@ -143,7 +144,8 @@ fn read_values(route: &Route, parameters: &[Parameter], request: &Request) -> Re
     if let Payload::Json(text) = &request.payload {
         let body: Map<String, Value> = serde_json::from_slice(text).map_err(|error| {
             // The parser's own message can quote a value, which may be a secret.
-            let (line, column) = (error.line(), error.column());
+            let line = error.line();
+            let column = error.column();
             ApiFailure::bad_request(format!("the body is not a JSON object (line {line}, column {column})"))
         })?;
         check_names(route, parameters, Place::Body, &body)?;
@@ -276,7 +278,8 @@ fn index_of(service: &str, text: &str) -> Result<u32, ApiFailure> {
 fn add_flags(line: &mut CommandLine, route: &Route, parameters: &[Parameter], values: &Values) {
     route.fixed.iter().for_each(|flag| line.switch(flag));
     for long in route.flags {
-        let (name, flag) = (name_of(long), format!("--{long}"));
+        let name = name_of(long);
+        let flag = format!("--{long}");
         if !parameters.iter().any(|parameter| parameter.name == name && parameter.kind == Kind::Boolean) {
             values.all(&name).iter().for_each(|word| line.option(&flag, word.clone()));
         } else if values.is_true(&name) {

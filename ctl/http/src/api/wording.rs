@@ -45,7 +45,8 @@ fn parameter_at<'a>(text: &'a str, names: &[String]) -> Option<(String, &'a str)
 
 /// Replaces flags, except in a quoted command line such as `'musterctl cert rotate-ca --finish'`.
 fn rename_flags(text: &str, names: &[String]) -> String {
-    let (mut renamed, mut rest) = (String::new(), text);
+    let mut renamed = String::new();
+    let mut rest = text;
     while let Some(next) = rest.chars().next() {
         let starts_word = renamed.is_empty() || renamed.ends_with([' ', '\'', '(']);
         if let Some((command, after)) = rest.strip_prefix("'muster").and_then(|it| it.split_once('\'')) {

@@ -34,7 +34,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Serves `router` until the future is dropped, which also closes all connections. Each request has the client's
 /// [`SocketAddr`] as an extension.
 pub async fn serve(listener: TcpListener, tls: Option<BrowserAcceptor>, router: Router) {
-    let (counts, mut connections, mut next_warning) = (Counts::default(), JoinSet::new(), Instant::now());
+    let counts = Counts::default();
+    let mut connections = JoinSet::new();
+    let mut next_warning = Instant::now();
     loop {
         let accepted = listener.accept().await;
         while connections.try_join_next().is_some() {}

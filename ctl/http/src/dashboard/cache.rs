@@ -85,7 +85,9 @@ impl<T> Cache<T> {
         let value = Arc::new(
             compute.await.map_err(|failure| LoadError { message: failure.to_string(), hint: failure.hint() }),
         );
-        let (version, computed, cost) = (validity.version, Instant::now(), begin.elapsed());
+        let version = validity.version;
+        let computed = Instant::now();
+        let cost = begin.elapsed();
         *entry = Some(Entry { value: Arc::clone(&value), version, computed, cost });
         value
     }

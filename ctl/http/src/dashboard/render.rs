@@ -78,10 +78,12 @@ fn slice<T>(shared: &Shared<Vec<T>>) -> Loaded<'_, [T]> {
 }
 
 async fn fragment(context: &Context<'_>, source: &Source<'_>) -> String {
-    let (route, snapshot) = (context.route, source.snapshot);
+    let route = context.route;
+    let snapshot = source.snapshot;
     let markup = match &route.page {
         Page::Overview => {
-            let (events, recoveries) = (snapshot.events.as_slice(), &*snapshot.recoveries);
+            let events = snapshot.events.as_slice();
+            let recoveries = &*snapshot.recoveries;
             page::overview::render(
                 context,
                 History { events, recoveries, is_current: snapshot.history_is_current },

@@ -137,7 +137,8 @@ impl Source<'_> {
             ..Default::default()
         };
         let read = async {
-            let (mut client, mut events) = (self.client(READ_LIMIT), Vec::new());
+            let mut client = self.client(READ_LIMIT);
+            let mut events = Vec::new();
             let mut stream = client.watch(request).await?;
             while let Some(event) = stream.next(&mut client).await? {
                 events.push(Event::from(event));
@@ -311,7 +312,8 @@ impl Source<'_> {
     pub async fn risks(&self) -> Shared<(Cases, Vec<Simulation>)> {
         let status = &self.snapshot.status;
         let read = async {
-            let (cases, mut results) = (risks::cases(status), Vec::new());
+            let cases = risks::cases(status);
+            let mut results = Vec::new();
             let mut client = self.client(PLAN_LIMIT);
             for loss in cases.simulated.iter().filter(|_| status.has_quorum()) {
                 match self.simulate(&mut client, loss).await {

@@ -55,7 +55,8 @@ impl Difference {
             services: self.services.iter().filter_map(|index| new.services.get(*index)).cloned().collect(),
             ..cluster_only(new)
         });
-        let (removed_nodes, removed_services) = (self.removed_nodes.clone(), self.removed_services.clone());
+        let removed_nodes = self.removed_nodes.clone();
+        let removed_services = self.removed_services.clone();
         StatusChange { cluster, nodes, services, removed_nodes, removed_services }
     }
 }

@@ -126,7 +126,8 @@ async fn attempt(
     let begin = Instant::now();
     client.set_limit(patience * LIMIT_FACTOR);
     let status = client.get_overview(local).await?;
-    let (received, time_ms) = (Instant::now(), clock::wall_ms());
+    let received = Instant::now();
+    let time_ms = clock::wall_ms();
     let history = if known == Some(status.revision) {
         History::Unchanged
     } else {

@@ -105,7 +105,8 @@ impl Snapshot {
 
     /// Describes the source and the age of this snapshot.
     pub fn tick(&self) -> Tick {
-        let (cluster, age_ms) = (&self.status.cluster, time_format::as_ms(self.age()));
+        let cluster = &self.status.cluster;
+        let age_ms = time_format::as_ms(self.age());
         let reason = self.stale_reason();
         Tick {
             version: self.version,
@@ -143,7 +144,8 @@ impl Snapshot {
 
     fn stale_reason(&self) -> Option<String> {
         let cluster = &self.status.cluster;
-        let (agent, quorum) = (cluster.answered_by.as_deref().unwrap_or("the agent"), cluster.quorum);
+        let agent = cluster.answered_by.as_deref().unwrap_or("the agent");
+        let quorum = cluster.quorum;
         if self.is_overdue() {
             Some("no agent has responded in time".to_owned())
         } else if !cluster.stale {

@@ -44,7 +44,8 @@ impl Logins {
         if position.and_then(|position| self.codes.remove(position)).is_none() {
             return false;
         }
-        let (hash, ended) = (blake3::hash(token.as_bytes()), CancellationToken::new());
+        let hash = blake3::hash(token.as_bytes());
+        let ended = CancellationToken::new();
         push_bounded(&mut self.logins, Entry { hash, _end_on_removal: ended.clone().drop_guard(), ended });
         true
     }

@@ -63,7 +63,8 @@ pub async fn logs(
     arguments: Vec<String>,
     headers: &HeaderMap,
 ) -> Result<Response, Failure> {
-    let (request, cursor) = (select_logs(arguments)?, log_cursor(headers)?);
+    let request = select_logs(arguments)?;
+    let cursor = log_cursor(headers)?;
     let connection = session.connection.clone();
     let produce = move |sink: Sink| async move {
         follow_log(Client::with_connection(&connection, OPEN_LIMIT), request, cursor, &sink).await

@@ -49,10 +49,13 @@ impl LogCursor {
         let pb::LogLine { node, instance, task, file, offset, .. } = line;
         if is_plain(node) && is_plain(instance) && is_plain(task) {
             self.positions.retain(|at| (&at.node, &at.instance, &at.task) != (node, instance, task));
-            let (node, instance, task) = (node.clone(), instance.clone(), task.clone());
+            let node = node.clone();
+            let instance = instance.clone();
+            let task = task.clone();
             self.positions.push_front(pb::LogPosition { node, instance, task, file: *file, offset: *offset });
         }
-        let (mut id, mut kept) = (self.run.to_string(), 0);
+        let mut id = self.run.to_string();
+        let mut kept = 0;
         for pb::LogPosition { node, instance, task, file, offset } in &self.positions {
             let length = id.len();
             if write!(id, ";{node},{instance},{task},{file},{offset}").is_err() || id.len() > MAX_LOG_ID_BYTES

@@ -105,7 +105,8 @@ fn add_port(named: &mut Vec<PortEntry>, port: PublishedPort, task: Option<&TaskN
 
 /// An automatic port that leads to a container's port. It shares the number of an earlier one that does.
 pub fn automatic_port(earlier: &[PortEntry], inside: u16, task: Option<&TaskName>) -> PortEntry {
-    let (container_port, task) = (Some(inside), task.cloned());
+    let container_port = Some(inside);
+    let task = task.cloned();
     let same = earlier.iter().find(|known| known.container_port == container_port && known.task == task);
     match same.and_then(|known| known.name.clone()) {
         Some(name) => PortEntry { port: Some(HostPort::SharedWith(name)), ..PortEntry::default() },

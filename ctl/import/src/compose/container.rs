@@ -78,7 +78,8 @@ fn ulimit(value: &Value) -> Option<Ulimit> {
 /// Devices that are named by a CDI specification have no path, and are not converted.
 fn device(value: &Value) -> Option<String> {
     let long = || {
-        let (source, part) = (text(value.get("source")?)?, |key| value.get(key).and_then(text));
+        let source = text(value.get("source")?)?;
+        let part = |key| value.get(key).and_then(text);
         let target = part("target").unwrap_or_else(|| source.clone());
         Some(format!("{source}:{target}:{}", part("permissions").unwrap_or_else(|| "rwm".to_owned())))
     };
@@ -121,7 +122,8 @@ fn image(container: &mut ContainerEntry, table: &mut Table, built: &str, notes: 
 
 fn program(container: &mut ContainerEntry, table: &mut Table, notes: &mut Notes) {
     let words = |value: &Value| value.as_str().map_or_else(|| items(value), split_words);
-    let (command, entrypoint) = (table.convert("command", words), table.convert("entrypoint", words));
+    let command = table.convert("command", words);
+    let entrypoint = table.convert("entrypoint", words);
     let is_cleared =
         |words: &Option<Vec<String>>| words.as_ref().is_some_and(|all| all.iter().all(String::is_empty));
     if is_cleared(&entrypoint) {
@@ -143,7 +145,10 @@ fn program(container: &mut ContainerEntry, table: &mut Table, notes: &mut Notes)
 /// Splits a command line as Compose does: with quotes and backslashes, but without comments. Compose ignores everything after an
 /// unquoted shell operator; such a line is not converted.
 pub fn split_words(line: &str) -> Option<Vec<String>> {
-    let (mut words, mut word, mut quote, mut chars) = (Vec::new(), None::<String>, None, line.chars());
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
+    let mut chars = line.chars();
     while let Some(c) = chars.next() {
         match (quote, c) {
             (Some(open), c) if c == open => quote = None,
@@ -217,7 +222,8 @@ fn each_of_range(port: &str) -> Vec<String> {
 }
 
 fn environment(table: &mut Table, notes: &mut Notes) -> BTreeMap<String, EnvEntry> {
-    let (mut env, mut unset) = (BTreeMap::new(), Vec::new());
+    let mut env = BTreeMap::new();
+    let mut unset = Vec::new();
     for (name, value) in table.table("environment").0 {
         match text(&value) {
             Some(value) => drop(env.insert(name, EnvEntry::Text(value))),

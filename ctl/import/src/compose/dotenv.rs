@@ -9,7 +9,9 @@ use super::interpolate::Variables;
 /// # Errors
 /// The line and the cause. A message never contains a value.
 pub fn parse(text: &str, variables: &mut Variables) -> Result<BTreeMap<String, String>, String> {
-    let (known, mut all, mut rest) = (variables.file.clone(), BTreeMap::new(), text.trim_start());
+    let known = variables.file.clone();
+    let mut all = BTreeMap::new();
+    let mut rest = text.trim_start();
     let result = loop {
         if rest.is_empty() {
             break Ok(all);
@@ -70,7 +72,8 @@ fn statement<'a>(text: &'a str, variables: &mut Variables) -> Result<Statement<'
 
 /// Returns the value up to the closing quote, and the text after it.
 fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
-    let (mut value, mut chars) = (String::new(), text.chars());
+    let mut value = String::new();
+    let mut chars = text.chars();
     while let Some(c) = chars.next() {
         if c == quote {
             return Ok((value, chars.as_str()));

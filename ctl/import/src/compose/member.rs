@@ -64,7 +64,8 @@ impl Member {
         let extension = Extension::take(&name, &mut table)?;
         let mut deploy = table.table("deploy");
         let mut resources = deploy.table("resources");
-        let (mut limits, mut reservations) = (resources.table("limits"), resources.table("reservations"));
+        let mut limits = resources.table("limits");
+        let mut reservations = resources.table("reservations");
         let (mode, count) = mode(&mut table, &mut deploy);
         let unmapped = unmapped_ports(&table);
         let mut container =
@@ -200,7 +201,8 @@ fn health(table: &mut Table, notes: &mut Notes) -> Option<HealthEntry> {
     };
     let mut time =
         |key| Some(Time(check.convert(key, duration).filter(|time| !time.is_zero()).unwrap_or(CHECK_TIME)));
-    let (interval, timeout) = (time("interval"), time("timeout"));
+    let interval = time("interval");
+    let timeout = time("timeout");
     let entry = HealthEntry {
         exec: Some(CommandEntry(command)),
         interval,
@@ -231,7 +233,8 @@ fn restart(table: &mut Table, deploy: &mut Table, notes: &mut Notes) -> Option<C
         policy => policy.strip_prefix("on-failure").map(|limit| (Restart::OnFailure, !limit.is_empty())),
     };
     let mut policy = deploy.table("restart_policy");
-    let (own, deployed) = (table.convert("restart", read), policy.convert("condition", read));
+    let own = table.convert("restart", read);
+    let deployed = policy.convert("condition", read);
     deploy.put_back("restart_policy", policy);
     let Some((restart, has_limit)) = deployed.or(own) else {
         notes.add("restart is not set: Muster restarts the container if it fails; set restart = \"never\" to prevent that");

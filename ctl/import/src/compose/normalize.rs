@@ -124,7 +124,9 @@ fn setting(key: &str, value: &mut Value, directory: &Path) {
 /// The long form of `[SOURCE:]TARGET[:OPTIONS]`.
 fn long_volume(short: &str) -> Value {
     let mut parts = short.splitn(3, ':');
-    let (first, second, options) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
+    let first = parts.next().unwrap_or_default();
+    let second = parts.next();
+    let options = parts.next();
     let (source, target) = second.map_or((None, first), |target| (Some(first), target));
     let kind =
         if source.is_some_and(|source| source.starts_with(['/', '.', '~'])) { "bind" } else { "volume" };

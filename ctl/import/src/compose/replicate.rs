@@ -54,7 +54,8 @@ impl Origin<'_> {
         };
         let short: String = short.chars().take(NAME_CHARS_MAX).collect();
         let base = service_name(&short).map_or_else(|_| "data".to_owned(), |name| name.to_string());
-        let (mut name, mut number) = (base.clone(), 1);
+        let mut name = base.clone();
+        let mut number = 1;
         while taken.values().any(|(other, _)| other.as_str() == name) {
             number += 1;
             name = format!("{base}-{number}");
@@ -167,8 +168,10 @@ impl Plan {
     pub fn mount(&self, member: &mut Member) -> Result<(), String> {
         let sources: Vec<String> =
             host_volumes(&member.task).map(|volume| volume.source.to_owned()).collect();
-        let (task, notes) = (&mut member.task, &mut member.notes);
-        let (container, mut of_host) = (task.container.get_or_insert_default(), Vec::new());
+        let task = &mut member.task;
+        let notes = &mut member.notes;
+        let container = task.container.get_or_insert_default();
+        let mut of_host = Vec::new();
         for entry in std::mem::take(&mut container.volumes) {
             let (source, rest) = entry.split_once(':').unwrap_or((&entry, ""));
             let Some((volume, below)) =
@@ -206,7 +209,8 @@ impl Plan {
             .flat_map(|mount| &mount.path)
             .peekable();
         if paths.peek().is_some() && member.mode != ModeName::Exclusive {
-            (member.mode, member.count) = (ModeName::Exclusive, None);
+            member.mode = ModeName::Exclusive;
+            member.count = None;
             notes.add("changed: it has one instance, because a replicated volume is mounted on one host");
         }
         let hidden = paths.find_map(|path| {

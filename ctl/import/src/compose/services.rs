@@ -72,7 +72,8 @@ fn apply_dependencies(all: &mut [Member]) {
         all.iter().flat_map(|member| member.links.clone()).filter(|(to, alias)| to != alias).collect();
     for member in all {
         let is_needed = |condition| needed.contains(&(member.name.clone(), condition));
-        let (is_awaited, is_completed) = (is_needed(Condition::Healthy), is_needed(Condition::Completed));
+        let is_awaited = is_needed(Condition::Healthy);
+        let is_completed = is_needed(Condition::Completed);
         let container = member.task.container.get_or_insert_default();
         container
             .aliases
@@ -88,7 +89,9 @@ fn apply_dependencies(all: &mut [Member]) {
                 .add("it is taken for a setup step that must finish first; if it keeps running, remove once");
         }
         if (is_setup || is_completed) && member.mode == ModeName::Exclusive {
-            (member.task.once, member.task.restart, member.task.health) = (true, None, None);
+            member.task.once = true;
+            member.task.restart = None;
+            member.task.health = None;
         } else if is_awaited && member.task.health.is_none() {
             let advice = "the image's own check is not used; add [service.task.health] to this task";
             member.notes.lose("the wait of other containers for its health", advice);
@@ -157,7 +160,8 @@ fn simplify_networks(member: &mut Member) {
 /// The exclusive service of these containers.
 pub fn joined(name: &str, mut members: Vec<Member>, separate: &BTreeSet<String>) -> Result<Part, String> {
     let mut entry = service(name, ModeName::Exclusive)?;
-    let (mut notes, is_one) = (Notes::default(), members.len() == 1);
+    let mut notes = Notes::default();
+    let is_one = members.len() == 1;
     if is_one {
         members.iter_mut().for_each(simplify_networks);
     } else {

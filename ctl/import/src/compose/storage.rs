@@ -139,8 +139,9 @@ impl Storage {
         let Some(kind) = kind else {
             return notes.lose(&format!("volume {target}"), "its type is not bind, volume or tmpfs");
         };
-        let (mut bind, mut named, mut tmpfs) =
-            (volume.table("bind"), volume.table("volume"), volume.table("tmpfs"));
+        let mut bind = volume.table("bind");
+        let mut named = volume.table("volume");
+        let mut tmpfs = volume.table("tmpfs");
         let read_only = (volume.convert("read_only", flag) == Some(true)).then(|| "ro".to_owned());
         if kind == "tmpfs" {
             let size = tmpfs.convert("size", size).map(|bytes| format!("size={bytes}"));
@@ -276,7 +277,8 @@ fn volume(project: &str, name: &str, mut table: Table, notes: &mut Notes) -> Vol
 /// The options of Docker's `local` driver are those of mount(8).
 fn driver_options(options: &Value) -> Option<Volume> {
     let part = |key| options.get(key).and_then(text);
-    let (device, flags) = (part("device")?, part("o").unwrap_or_default());
+    let device = part("device")?;
+    let flags = part("o").unwrap_or_default();
     if matches!(flags.as_str(), "bind" | "bind,rw" | "rw,bind") && device.starts_with('/') {
         return Some(Volume::Directory(device));
     }

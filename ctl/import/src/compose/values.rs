@@ -108,7 +108,8 @@ fn split_number(text: &str) -> (&str, &str) {
 /// A duration such as `1m30s`, if a service file can hold it.
 pub fn duration(value: &Value) -> Option<Duration> {
     let text = text(value)?;
-    let (mut rest, mut micros) = (text.as_str(), 0_u64);
+    let mut rest = text.as_str();
+    let mut micros = 0_u64;
     while !rest.is_empty() {
         let (number, behind) = split_number(rest);
         let (unit, next) = behind.split_at(behind.find(|c: char| c.is_ascii_digit()).unwrap_or(behind.len()));

@@ -42,7 +42,8 @@ pub struct Origin {
 /// Recognizes a crontab by its name or its directory.
 pub fn is_crontab(argument: &str) -> bool {
     let path = absolute(Path::new(argument));
-    let (stem, extension) = (text(path.file_stem()), text(path.extension()));
+    let stem = text(path.file_stem());
+    let extension = text(path.extension());
     let is_named = stem == "crontab" || ["cron", "crontab"].contains(&extension.as_str());
     (is_named || format_by_location(&path).is_some()) && !OTHER_EXTENSIONS.contains(&extension.as_str())
 }

@@ -63,7 +63,8 @@ pub fn convert(root: &Statement) -> Vec<Router> {
 /// Converts a non-empty list of instances. The tasks are the checks, then the addresses, then the notify scripts.
 fn router(group: Option<&Statement>, members: &[&Statement], scripts: &Scripts<'_>) -> Router {
     let blocks: Vec<&Statement> = group.into_iter().chain(members.iter().copied()).collect();
-    let (mut draft, mut names) = (Draft::default(), Names::default());
+    let mut draft = Draft::default();
+    let mut names = Names::default();
     let title = blocks.iter().map(|block| block.words.join(" ")).collect::<Vec<_>>().join(", ");
     draft.notes.push(format!("From {}", mark::shortened(&title)));
     let elections: Vec<(u8, bool)> = members.iter().map(|instance| election(instance)).collect();
@@ -128,7 +129,8 @@ fn address(
         None => (entry.word(0), None),
     };
     let address: IpAddr = address.parse().map_err(|_| INVALID)?;
-    let (mut interface, mut options) = (interface, Vec::new());
+    let mut interface = interface;
+    let mut options = Vec::new();
     let mut words = entry.words.iter().skip(1).map(String::as_str);
     while let Some(word) = words.next() {
         match (word == "dev").then(|| words.next()).flatten() {

@@ -121,7 +121,8 @@ impl Expander<'_> {
     }
 
     fn line(&mut self, origin: &Line, text: &str, depth: usize) -> Result<(), ImportError> {
-        let (place, text) = (&origin.place, text.trim());
+        let place = &origin.place;
+        let text = text.trim();
         self.charge(place, text.len() + LINE_COST_BYTES)?;
         if depth > MAX_EXPANSION_DEPTH {
             return Err(place.error(format!(
@@ -234,7 +235,8 @@ fn definition(text: &str) -> Option<(&str, &str)> {
 
 /// Removes a comment and surrounding blanks. A backslash that continues the line stays, even after a comment.
 fn without_comment(line: &str) -> String {
-    let (mut text, mut is_quoted) = (String::new(), false);
+    let mut text = String::new();
+    let mut is_quoted = false;
     let mut chars = line.trim().chars();
     while let Some(c) = chars.next() {
         match c {

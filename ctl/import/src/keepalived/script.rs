@@ -197,7 +197,8 @@ fn command(line: &Statement) -> Result<Vec<String>, String> {
 fn weight(entry: &Statement, definition: &Statement) -> Result<i32, &'static str> {
     let own = entry.words.get(1..).unwrap_or_default();
     let inherited = definition.last("weight").map_or(&[][..], |weight| &weight.words);
-    let (mut weight, mut is_reversed) = (0, false);
+    let mut weight = 0;
+    let mut is_reversed = false;
     let mut words = inherited.iter().chain(own).map(String::as_str);
     while let Some(word) = words.next() {
         match word {
@@ -242,7 +243,8 @@ fn health(definition: &Statement, command: Vec<String>) -> HealthEntry {
 }
 
 fn exec(command: Vec<String>, owner: &[String]) -> ExecEntry {
-    let (user, group) = (owner.first().cloned(), owner.get(1).cloned());
+    let user = owner.first().cloned();
+    let group = owner.get(1).cloned();
     ExecEntry { command: CommandEntry(command), user, group, ..ExecEntry::default() }
 }
 

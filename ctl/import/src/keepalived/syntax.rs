@@ -32,9 +32,11 @@ pub struct Statement {
 
 /// Parses lines into a root statement without words.
 pub fn parse(lines: &[Line]) -> Result<Statement, ImportError> {
-    let (mut current, mut parents) = (Statement::default(), Vec::<Statement>::new());
+    let mut current = Statement::default();
+    let mut parents = Vec::<Statement>::new();
     for line in lines {
-        let (place, mut is_remainder) = (&line.place, false);
+        let place = &line.place;
+        let mut is_remainder = false;
         for piece in pieces(&line.text) {
             match piece {
                 "{" if parents.len() == MAX_BLOCK_DEPTH => {
@@ -52,7 +54,9 @@ pub fn parse(lines: &[Line]) -> Result<Statement, ImportError> {
                 }
                 text => {
                     let is_sensitive = is_remainder || line.is_sensitive || credential::is_in(text);
-                    let (place, words, text) = (place.clone(), words(text), text.to_owned());
+                    let place = place.clone();
+                    let words = words(text);
+                    let text = text.to_owned();
                     let statement =
                         Statement { place, words, is_sensitive, text, is_remainder, ..Statement::default() };
                     current.children.push(statement);
@@ -70,8 +74,11 @@ pub fn parse(lines: &[Line]) -> Result<Statement, ImportError> {
 
 /// Splits a line at the braces that are neither quoted nor part of an undefined `${NAME}`.
 fn pieces(text: &str) -> Vec<&str> {
-    let (mut pieces, mut start) = (Vec::new(), 0);
-    let (mut is_quoted, mut is_reference, mut previous) = (false, false, ' ');
+    let mut pieces = Vec::new();
+    let mut start = 0;
+    let mut is_quoted = false;
+    let mut is_reference = false;
+    let mut previous = ' ';
     for (at, c) in text.char_indices() {
         match c {
             '"' if previous != '\\' => is_quoted = !is_quoted,
@@ -92,7 +99,9 @@ fn pieces(text: &str) -> Vec<&str> {
 
 /// Splits text into words, and removes quotes and the backslashes of escaped characters.
 pub fn words(text: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
         match c {

@@ -12,7 +12,8 @@ pub fn files(directory: &Path, pattern: &str) -> Result<Vec<PathBuf>, &'static s
     const TOO_BROAD: &str = "the include pattern is too long or covers too many files; use a narrower one";
     let mut steps = if pattern.len() > MAX_PATTERN_BYTES { 0 } else { MAX_PATTERN_STEPS };
     let mut step = || steps.checked_sub(1).map(|left| steps = left).ok_or(TOO_BROAD);
-    let (mut found, mut patterns) = (Vec::new(), vec![pattern.to_owned()]);
+    let mut found = Vec::new();
+    let mut patterns = vec![pattern.to_owned()];
     while let Some(pattern) = patterns.pop() {
         step()?;
         if let Some((before, choices, after)) = first_choice(&pattern) {
@@ -42,7 +43,9 @@ pub fn files(directory: &Path, pattern: &str) -> Result<Vec<PathBuf>, &'static s
 /// Splits a pattern at its first complete `{a,b}`.
 fn first_choice(pattern: &str) -> Option<(&str, Vec<&str>, &str)> {
     let (before, rest) = pattern.split_once('{')?;
-    let (mut depth, mut start, mut choices) = (0_usize, 0, Vec::new());
+    let mut depth = 0_usize;
+    let mut start = 0;
+    let mut choices = Vec::new();
     for (at, c) in rest.char_indices() {
         match c {
             '{' => depth += 1,
@@ -64,15 +67,19 @@ fn matches(pattern: &str, name: &str) -> bool {
     if name.starts_with('.') && !pattern.starts_with('.') {
         return false;
     }
-    let (pattern, name): (Vec<char>, Vec<char>) = (pattern.chars().collect(), name.chars().collect());
+    let pattern: Vec<char> = pattern.chars().collect();
+    let name: Vec<char> = name.chars().collect();
     // After a mismatch, the last `*` takes one more character.
-    let (mut in_pattern, mut in_name, mut retry) = (0, 0, None);
+    let mut in_pattern = 0;
+    let mut in_name = 0;
+    let mut retry = None;
     while let Some(c) = name.get(in_name) {
         if pattern.get(in_pattern) == Some(&'*') {
             in_pattern += 1;
             retry = Some((in_pattern, in_name + 1));
         } else if let Some(length) = match_one(&pattern[in_pattern..], *c) {
-            (in_pattern, in_name) = (in_pattern + length, in_name + 1);
+            in_pattern += length;
+            in_name += 1;
         } else if let Some(position) = retry {
             (in_pattern, in_name) = position;
             retry = Some((in_pattern, in_name + 1));

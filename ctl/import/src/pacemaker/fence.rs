@@ -13,7 +13,8 @@ const UNSUPPORTED_AGENTS: [&str; 4] = ["fence_sbd", "fence_watchdog", "fence_kdu
 
 /// Removes the fence devices from the resources, and adds the commands that recreate them to the notes.
 pub fn extract<'a>(cib: &Cib<'a>, resources: &mut Vec<Resource<'a>>, notes: &mut Vec<String>) {
-    let (mut names, mut commands) = (Names::default(), Vec::new());
+    let mut names = Names::default();
+    let mut commands = Vec::new();
     for Resource { primitives, wrappers, .. } in resources.iter_mut() {
         primitives.retain(|primitive| {
             let (class, _, agent) = primitive.agent();
@@ -45,7 +46,8 @@ fn device<'a>(
     names: &mut Names,
 ) -> Vec<String> {
     let name = names.service(primitive.element().id()).name.map(|name| name.to_string()).unwrap_or_default();
-    let (agent, parameters) = (primitive.agent().2, primitive.parameters(cib, wrappers));
+    let agent = primitive.agent().2;
+    let parameters = primitive.parameters(cib, wrappers);
     let mut words = ["musterctl", "fence", "add", &name, "--agent", agent].map(str::to_owned).to_vec();
     let items = |key, separators: &'static [char]| {
         let text = parameters.take(key).unwrap_or_default();

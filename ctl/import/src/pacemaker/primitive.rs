@@ -35,7 +35,8 @@ pub fn convert<'a>(
     mut task: TaskEntry,
     draft: &mut Draft,
 ) -> Result<Converted, String> {
-    let (id, parameters) = (primitive.element().id(), primitive.parameters(cib, wrappers));
+    let id = primitive.element().id();
+    let parameters = primitive.parameters(cib, wrappers);
     if parameters.is_incomplete {
         draft.blockers.push(format!("{id}: some parameters depend on a rule or on a missing element"));
     }
@@ -141,7 +142,9 @@ fn mount(parameters: &Settings<'_>, notes: &mut Vec<String>) -> Result<MountEntr
         );
     }
     let required = |name| parameters.take(name).ok_or_else(|| format!("its parameter '{name}' is missing"));
-    let (device, path, mut kind) = (required("device")?, required("directory")?, required("fstype")?);
+    let device = required("device")?;
+    let path = required("directory")?;
+    let mut kind = required("fstype")?;
     let mut options: Vec<&str> =
         parameters.take("options").into_iter().flat_map(|text| text.split(',')).collect();
     if options.contains(&"bind") {

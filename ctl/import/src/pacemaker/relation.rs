@@ -180,7 +180,8 @@ impl Partition {
     }
 
     fn join(&mut self, one: usize, other: usize) {
-        let (one, other) = (self.root(one), self.root(other));
+        let one = self.root(one);
+        let other = self.root(other);
         self.0[one.max(other)] = one.min(other);
     }
 }
@@ -217,7 +218,8 @@ pub fn group(resources: &[Resource<'_>], relations: &[Relation<'_>]) -> Vec<Vec<
 
 /// Sorts topologically by `(then, first)` edges. An edge that closes a cycle is ignored.
 fn start_order(count: usize, edges: &BTreeSet<(usize, usize)>) -> Vec<usize> {
-    let (mut order, mut is_seen) = (Vec::new(), vec![false; count]);
+    let mut order = Vec::new();
+    let mut is_seen = vec![false; count];
     let mut stack: Vec<(usize, bool)> = (0..count).rev().map(|at| (at, false)).collect();
     while let Some((at, is_ready)) = stack.pop() {
         if is_ready {

@@ -22,7 +22,8 @@ pub struct Primitive<'a>(pub Vec<&'a Element>);
 /// Collects the resources. Bundles and unknown elements stay unconverted.
 pub fn collect<'a>(cib: &Cib<'a>) -> Vec<Resource<'a>> {
     let read = |element: &'a Element| {
-        let (mut wrappers, mut inner) = (Vec::new(), element);
+        let mut wrappers = Vec::new();
+        let mut inner = element;
         if matches!(inner.tag.as_str(), "clone" | "master") {
             wrappers.push(inner);
             inner = inner.all("group").chain(inner.all("primitive")).next()?;

@@ -56,7 +56,9 @@ pub fn meta<'a>(cib: &Cib<'a>, members: &[&Resource<'a>]) -> Settings<'a> {
 }
 
 fn add_tasks<'a>(cib: &Cib<'a>, members: &[&Resource<'a>], draft: &mut Draft) {
-    let (mut names, mut mounts, mut used) = (Names::default(), Vec::<MountEntry>::new(), 0);
+    let mut names = Names::default();
+    let mut mounts = Vec::<MountEntry>::new();
+    let mut used = 0;
     for member in members {
         for found in &member.primitives {
             let id = found.element().id();
@@ -110,7 +112,8 @@ fn set_mode(cib: &Cib<'_>, clone: &Resource<'_>, meta: &Settings<'_>, draft: &mu
         return;
     }
     let number = |name| meta.take_as(name, |text| text.parse::<u32>().ok());
-    let (count, per_node) = (number("clone-max"), number("clone-node-max").unwrap_or(1));
+    let count = number("clone-max");
+    let per_node = number("clone-node-max").unwrap_or(1);
     meta.take_as("globally-unique", |text| settings::boolean(text).filter(|is_unique| !is_unique));
     let nodes = u32::try_from(cib.nodes.len()).unwrap_or(u32::MAX);
     if count.is_none() && per_node == 1 {

@@ -50,7 +50,8 @@ impl Reader {
     /// The program without its prefixes, and whether variables are expanded in its arguments.
     fn program(&mut self, key: &str, words: &[Word]) -> (String, bool) {
         let typed = words.first().map(|word| word.text.clone()).unwrap_or_default();
-        let (program, prefixes) = (typed.trim_start_matches(PREFIXES), prefixes(words));
+        let program = typed.trim_start_matches(PREFIXES);
+        let prefixes = prefixes(words);
         let is_main = key == "ExecStart";
         if is_main && prefixes.contains('-') {
             self.note(key, &typed, "the '-' has no effect: an exit status other than 0 is a failure");

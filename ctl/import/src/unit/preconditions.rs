@@ -29,7 +29,8 @@ pub(super) struct Needs {
 
 impl Needs {
     pub(super) fn of(&self, task: TaskEntry) -> TaskEntry {
-        let (requires_path, requires_mount) = (Paths(self.paths.clone()), Paths(self.mounts.clone()));
+        let requires_path = Paths(self.paths.clone());
+        let requires_mount = Paths(self.mounts.clone());
         TaskEntry { requires_path, requires_mount, ..task }
     }
 }

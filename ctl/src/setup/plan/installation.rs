@@ -38,8 +38,8 @@ pub(super) fn plan(plan: &mut Plan, request: &Request, hosts: &[Host]) {
             plan.warn(host, program.restart_warning(&host.facts));
         }
         if !host.is_member() {
-            let (tunnel, docker) =
-                (programs.contains(&Program::wireguard()), programs.iter().any(Program::is_docker));
+            let tunnel = programs.contains(&Program::wireguard());
+            let docker = programs.iter().any(Program::is_docker);
             plan.warn(host, firewall::ufw_warning(&host.facts, tunnel, docker));
         }
     }

@@ -63,7 +63,8 @@ struct Assessment {
 pub async fn verify(remote: Remote, host: &Host, before: Option<&Cluster>) -> Result<Vec<String>, Failure> {
     let mut last_faults = vec!["the cluster does not respond".to_owned()];
     let waiting = async {
-        let (mut good_looks, mut processes) = (0, Vec::new());
+        let mut good_looks = 0;
+        let mut processes = Vec::new();
         loop {
             let mut found = match remote.try_call(host, &["upgrade_status"], &[]).await {
                 Ok(facts) => {
@@ -85,7 +86,8 @@ pub async fn verify(remote: Remote, host: &Host, before: Option<&Cluster>) -> Re
             if found.faults.is_empty() {
                 good_looks += 1;
             } else {
-                (good_looks, last_faults) = (0, std::mem::take(&mut found.faults));
+                good_looks = 0;
+                last_faults = std::mem::take(&mut found.faults);
             }
             if good_looks == GOOD_LOOKS {
                 return Ok(found.warnings);

@@ -33,7 +33,8 @@ impl Survey {
         let status = run.client.get_status(false).await?;
         selector.map_or(Ok(()), |selector| check(services, selector, &status))?;
         let declared: BTreeSet<&str> = services.iter().map(|it| it.spec.name.as_str()).collect();
-        let (mut pruned, mut kept) = (Vec::new(), Vec::new());
+        let mut pruned = Vec::new();
+        let mut kept = Vec::new();
         let others = status.services.iter().filter(|it| scope.prune && !declared.contains(it.name.as_str()));
         for other in others.filter(|it| it.generated_for.is_empty()) {
             match selector {

@@ -17,7 +17,8 @@ pub(super) async fn enable(run: &mut Run, args: &EnableArgs) -> Result<(), Failu
     let previous = run.client.data_backups(false).await?.repository;
     let cluster = run.client.get_status(false).await?.id;
     let file = KitFile::prepare(args, &cluster, run.out)?;
-    let (url, request) = (&file.kit.location.url, request(&file.kit));
+    let url = &file.kit.location.url;
+    let request = request(&file.kit);
 
     run.out.note(&format!("testing {url} from every host"));
     run.wait_at_most(STORE_TIME);
@@ -58,7 +59,8 @@ pub(super) async fn enable(run: &mut Run, args: &EnableArgs) -> Result<(), Failu
 fn request(kit: &Kit) -> pb::EnableBackupsRequest {
     let secret = |text: &Redacted| Some(pb::SecretText { text: text.0.clone() });
     let Location { url, region, ca } = kit.location.clone();
-    let (access_key, secret_key) = (secret(&kit.access_key), secret(&kit.secret_key));
+    let access_key = secret(&kit.access_key);
+    let secret_key = secret(&kit.secret_key);
     pb::EnableBackupsRequest {
         store: Some(pb::StoreSettings { url, region, ca, access_key, secret_key }),
         recipient: kit.recipient().to_owned(),

@@ -49,7 +49,8 @@ impl KitFile {
             stored.as_ref().filter(|kit| kit.cluster != cluster || kit.location.store() != Ok(store))
         {
             let owner = if other.cluster == cluster { "this" } else { "another" };
-            let (file, url) = (args.kit.display(), &other.location.url);
+            let file = args.kit.display();
+            let url = &other.location.url;
             let message = format!(
                 "{file} is the kit of {owner} cluster's backups in {url}, and was not replaced; use another name"
             );
@@ -98,7 +99,8 @@ fn location(args: &EnableArgs, stored: Option<&Location>) -> Result<Location, Fa
 }
 
 fn read_ca(path: &Path) -> Result<String, Failure> {
-    let (file, mut bytes) = (path.display(), Vec::new());
+    let file = path.display();
+    let mut bytes = Vec::new();
     let read = local::open(path).and_then(|input| input.take(MAX_CA_READ_BYTES).read_to_end(&mut bytes));
     read.map_err(|error| unusable(format!("cannot read the CA file {file}: {error}; check the path")))?;
     let text = String::from_utf8_lossy(&muster_text::without_mark(&bytes)).into_owned();

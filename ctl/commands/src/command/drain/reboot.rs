@@ -29,7 +29,8 @@ pub(super) async fn take_turn(run: &mut Run, request: pb::DrainRequest) -> Resul
     // The cluster grants the turn after MAX_WAIT, which the last request must have time to find out.
     let limit = run.timeout.unwrap_or(MAX_WAIT + TIMEOUT);
     let deadline = Instant::now() + limit;
-    let (mut is_waiting, mut reported) = (false, None);
+    let mut is_waiting = false;
+    let mut reported = None;
     loop {
         run.client.set_limit(TIMEOUT.min(deadline - Instant::now()));
         let cause = match attempt(run, &request, is_waiting).await {

@@ -84,7 +84,8 @@ pub async fn unfence_node(run: &mut Run, args: UnfenceNodeArgs) -> Result<Exit, 
 }
 
 async fn switch_off(run: &mut Run, node: &str, device: &FenceDevice) -> Result<pb::ActReply, Failure> {
-    let (name, supply) = (&device.name, supply(device));
+    let name = &device.name;
+    let supply = supply(device);
     let is_unproven = device.cuts_power() && !device.proves_off(node);
     let caution = if is_unproven {
         "; the device is untested for this node and may switch off another host"
@@ -110,7 +111,9 @@ async fn switch_off(run: &mut Run, node: &str, device: &FenceDevice) -> Result<p
 }
 
 async fn test(run: &mut Run, args: &FenceNodeArgs, device: &FenceDevice) -> Result<pb::ActReply, Failure> {
-    let (node, name, supply) = (args.node.as_str(), &device.name, supply(device));
+    let node = args.node.as_str();
+    let name = &device.name;
+    let supply = supply(device);
     run.confirm(format!(
         "device {name} will cut the {supply} of {node} without stopping its instances, and then restore it; if the \
          plug is wrong, another host is affected"
@@ -179,7 +182,8 @@ async fn carry_out(
 ) -> Result<(pb::ActReply, pb::FenceView), Failure> {
     // The time at the prompt does not count.
     run.wait_at_most(TIMEOUT);
-    let (node, purpose) = (request.node.clone(), request.purpose.clone());
+    let node = request.node.clone();
+    let purpose = request.purpose.clone();
     let reply = run.client.fence_node(request).await?;
     let fence = result_of(run, &node, &purpose, reply.revision, device).await?;
     Ok((reply, fence))
@@ -240,7 +244,8 @@ fn require_success(fence: &pb::FenceView, aftermath: &str) -> Result<(), Failure
     if succeeded(fence) {
         return Ok(());
     }
-    let (node, device) = (&fence.node, &fence.device);
+    let node = &fence.node;
+    let device = &fence.device;
     let subject = match () {
         () if has_purpose(fence, FencePurpose::Confirm) => format!("the confirmation that {node} is off"),
         () if has_purpose(fence, FencePurpose::Test) => format!("the test of device {device} for {node}"),

@@ -36,7 +36,9 @@ const LAST_OUTPUT: Duration = Duration::from_secs(10);
 
 /// Waits for a run, and fails with its exit status unless it succeeds.
 pub(super) async fn until_finished(run: &mut Run, mut requested: RequestedRun) -> Result<Exit, Failure> {
-    let (out, job, id) = (run.out.outlasting_reader(), requested.job.clone(), requested.id);
+    let out = run.out.outlasting_reader();
+    let job = requested.job.clone();
+    let id = requested.id;
     out.note(&requested.message);
     let lines = Cell::new(0);
     let mut output = pin!(show_output(run.client.another(), out, &job, id, &lines));
@@ -119,7 +121,9 @@ async fn watch(
     id: u64,
     latest: &mut Option<JobRun>,
 ) -> Result<(), Failure> {
-    let (mut reported, mut changed, mut answered) = (String::new(), Instant::now(), Instant::now());
+    let mut reported = String::new();
+    let mut changed = Instant::now();
+    let mut answered = Instant::now();
     loop {
         client.set_limit(TIMEOUT);
         let report = match history(&mut client, job, Some(id), false).await {
@@ -148,7 +152,8 @@ async fn watch(
         };
         if report != reported {
             out.note(&one_line(&report));
-            (reported, changed) = (report, Instant::now());
+            reported = report;
+            changed = Instant::now();
         }
         sleep((changed.elapsed() / 10).clamp(POLL_SHORTEST, POLL_LONGEST)).await;
     }

@@ -35,7 +35,8 @@ pub async fn switch(
 ) -> Result<Outcome, Failure> {
     let status = run.client.get_status(false).await?;
     let before = find_service(&status, service)?.replication.clone().unwrap_or_default();
-    let (start, target) = (Instant::now(), &before.switchover_to);
+    let start = Instant::now();
+    let target = &before.switchover_to;
     let mut reply = if run.client.may_skip_write() && !target.is_empty() && to.is_none_or(|to| to == target) {
         let message = format!("service {service} is already switching over to {target}");
         pb::ActReply { revision: status.revision, changed: true, message, ..Default::default() }
@@ -103,7 +104,8 @@ async fn confirm_loss(run: &mut Run, service: &str, node: &str) -> Result<(), Fa
 
 /// `service reinit`.
 pub async fn reinit(run: &mut Run, args: &ReinitArgs) -> Result<Exit, Failure> {
-    let (ReinitArgs { service, node, detach, .. }, start) = (args, Instant::now());
+    let ReinitArgs { service, node, detach, .. } = args;
+    let start = Instant::now();
     let mut reply = submit(run, service, Act::Reinit(pb::ReinitAct { node: node.clone() })).await?;
     if run.returns_at_once(*detach) {
         return run.acted(reply, service, "reinit").map(|()| Exit::Done);
@@ -132,7 +134,8 @@ pub async fn await_replacement(
     old: &Instance,
     reply: pb::ActReply,
 ) -> Result<Outcome, Failure> {
-    let (id, start) = (old.to_string(), Instant::now());
+    let id = old.to_string();
+    let start = Instant::now();
     run.wait_at_most(COPY_TIME);
     let status = wait::until(run, |status, _| replication::replaced(status, &old.service, &id)).await?;
     let newest =
@@ -146,7 +149,8 @@ pub async fn await_replacement(
 }
 
 pub(super) async fn submit(run: &mut Run, service: &str, act: Act) -> Result<pb::ActReply, Failure> {
-    let (service, conditions) = (service.to_owned(), run.client.conditions());
+    let service = service.to_owned();
+    let conditions = run.client.conditions();
     let request = pb::ActOnServiceRequest { service, act: Some(act), conditions, ..Default::default() };
     run.client.act_on_service(request).await.map(|reply| run.client.keep_plan(reply))
 }

@@ -29,7 +29,8 @@ pub async fn restore(run: &mut Run, args: &RestoreArgs) -> Result<Exit, Failure>
     run.wait_at_most(backups::STORE_TIME);
     let reply = run.client.restore_service(request).await?;
     let mut outcome = Outcome::new(reply.outcome.unwrap_or_default(), name, "");
-    let (is_start, mut now) = (!args.rollback && !args.finish, run.client.data_backups(false).await?);
+    let is_start = !args.rollback && !args.finish;
+    let mut now = run.client.data_backups(false).await?;
     if is_start && !outcome.changed {
         outcome.warnings.extend(restore_of(&before, name).and_then(not_repeated));
     }
@@ -91,7 +92,8 @@ fn restore_of<'a>(backups: &'a DataBackups, name: &str) -> Option<&'a DataRestor
 
 /// Asks before data is replaced or deleted. No answer is needed to follow a restore that is in progress.
 async fn confirm(run: &mut Run, args: &RestoreArgs, backups: &DataBackups) -> Result<(), Failure> {
-    let (name, to) = (&args.service, args.to.map(|to| iso(to.0)));
+    let name = &args.service;
+    let to = args.to.map(|to| iso(to.0));
     if args.copy.is_some() || args.rollback {
         return Ok(());
     } else if backups.services.iter().all(|it| it.service != *name) {

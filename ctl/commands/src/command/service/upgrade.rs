@@ -141,7 +141,8 @@ async fn follow(run: &mut Run, name: &str, goal: Goal) -> Result<pb::Replication
 /// The current phase with the conditions that it waits for; `None` once the goal is reached.
 fn assess(service: &pb::ServiceStatus, goal: Goal) -> Result<Option<(&'static str, Vec<String>)>, String> {
     use UpgradeState as State;
-    let (name, mut now) = (&service.name, service.replication.clone().unwrap_or_default());
+    let name = &service.name;
+    let mut now = service.replication.clone().unwrap_or_default();
     let upgrade = now.upgrade.take().unwrap_or_default();
     let primary = || vec![format!("a primary of {name}: {}", now.obstacle)];
     let is_down = now.state() != ReplicationState::Serving && service.wanted > 0;
@@ -199,7 +200,8 @@ fn assess(service: &pb::ServiceStatus, goal: Goal) -> Result<Option<(&'static st
 }
 
 fn summary(name: &str, upgrade: &MajorUpgrade) -> String {
-    let (from, to) = (&upgrade.from, &upgrade.to);
+    let from = &upgrade.from;
+    let to = &upgrade.to;
     match upgrade.state {
         UpgradeState::Checked => {
             format!("service {name} can be upgraded to {}, with its data in {}", to.name(), to.data)

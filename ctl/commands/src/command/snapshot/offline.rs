@@ -13,7 +13,8 @@ use crate::output_path::OutputPath;
 use crate::time_format;
 
 pub(super) fn keygen(out: Printer, file: &Path) -> Result<(), Failure> {
-    let (pair, destination) = (KeyPair::generate(), OutputPath::of(file));
+    let pair = KeyPair::generate();
+    let destination = OutputPath::of(file);
     let written = match &destination {
         // Replacing a key would make all snapshots to it unreadable.
         OutputPath::File { path, .. } => local::store(path, pair.file.as_bytes(), IfExists::Fail),

@@ -77,7 +77,8 @@ async fn fetch(run: &mut Run, service: &Service) -> Option<String> {
         return None;
     }
     let (request, node) = logs_request(service)?;
-    let (mut client, mut lines) = (run.client.another(), Vec::new());
+    let mut client = run.client.another();
+    let mut lines = Vec::new();
     client.set_limit(FETCH_TIMEOUT);
     let read = async {
         let mut stream = client.logs(request).await.ok()?;

@@ -58,7 +58,8 @@ pub fn choose(
         if !member.extension.hosts.is_empty() {
             member.extension.port = Some(routed_port(member)?);
             if member.mode == ModeName::Exclusive && is_movable(member) {
-                (member.mode, member.count) = (ModeName::Replicated, Some(1));
+                member.mode = ModeName::Replicated;
+                member.count = Some(1);
             }
         }
     }
@@ -68,7 +69,8 @@ pub fn choose(
             Ok(links) => break links,
             Err((index, why)) => {
                 let member = &mut members[index];
-                (member.mode, member.count) = (ModeName::Exclusive, None);
+                member.mode = ModeName::Exclusive;
+                member.count = None;
                 warnings.push(format!(
                     "{}: it has one instance beside the other containers, and an update interrupts it, because {why}",
                     member.name

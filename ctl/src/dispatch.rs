@@ -63,9 +63,12 @@ fn interrupted(writes: WriteState) -> &'static str {
 async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Result<Exit, Failure> {
     let project = if let Verb::Service { verb } = &cli.verb { compose::project_files(verb)? } else { None };
     let is_compose = project.is_some();
-    if let (Some(files), Verb::Service { verb: ServiceVerb::Validate(_) }) = (project, &cli.verb) {
+    if let Some(files) = project
+        && matches!(cli.verb, Verb::Service { verb: ServiceVerb::Validate(_) })
+    {
         return compose::validate(files, out);
     }
+
     // These subcommands must work without a usable context.
     if let Some(result) = command::without_cluster(&cli, out) {
         return result;
@@ -73,12 +76,14 @@ async fn dispatch(cli: Cli, out: Printer, writes: Rc<Cell<WriteState>>) -> Resul
     if let Verb::Relay { tls } = cli.verb {
         return relay::relay(&cli.global.endpoint, tls);
     }
+
     let yes = cli.global.yes;
     let given = cli.global.endpoint.clone();
     let context_name = cli.global.context.clone();
     let endpoints =
         || context::target(&given, context_name.as_deref(), &Environment::read()).map(|it| it.endpoints);
     let connect = || command::connect(cli.global, out, writes);
+
     match cli.verb {
         Verb::Version => out.put(&crate::definition().render_long_version()).map(|()| Exit::Done),
         Verb::Setup(args) => Box::pin(setup::setup(&args, out, yes)).await,

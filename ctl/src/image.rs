@@ -65,7 +65,9 @@ impl Hosts {
         let shown = alias.unwrap_or(&image.pushed_name);
         let (suitable, others): (Vec<Host>, Vec<Host>) =
             self.reached.iter().cloned().partition(|host| host.architecture == image.architecture);
-        if let (true, Some(other)) = (suitable.is_empty(), others.first()) {
+        if suitable.is_empty()
+            && let Some(other) = others.first()
+        {
             return Err(Failure::Ended {
                 message: format!(
                     "{shown} is built for {}, but the hosts need {}",

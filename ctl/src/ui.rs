@@ -112,9 +112,10 @@ async fn request_link(client: &mut Client, read_only: bool) -> Result<DashboardL
     })?;
     let request = pb::CreateLoginRequest { request: None, hash: secret.hash().to_vec().into(), read_only };
     let reply = client.create_login(request).await?;
-    let (Some(url), Some(code)) = (reply.urls.first(), reply.token) else {
-        return Err(Failure::Unreadable("it contains no link".to_owned()));
-    };
+
+    let no_link = || Failure::Unreadable("it contains no link".to_owned());
+    let url = reply.urls.first().ok_or_else(no_link)?;
+    let code = reply.token.ok_or_else(no_link)?;
     let role = muster_wire::user_role_from_proto(code.role)
         .map_err(|error| Failure::Unreadable(error.to_string()))?;
     Ok(DashboardLink {

@@ -224,10 +224,10 @@ impl Target {
 
     /// Returns an endpoint that requires a certificate, if the context has none.
     pub fn lacks_credentials(&self) -> Option<&Endpoint> {
-        self.endpoints
-            .iter()
-            .find(|endpoint| endpoint.needs_certificate())
-            .filter(|_| self.credentials.is_none())
+        if self.credentials.is_some() {
+            return None;
+        }
+        self.endpoints.iter().find(|endpoint| endpoint.needs_certificate())
     }
 }
 

@@ -49,6 +49,10 @@ fn check_kernel_work(task: &TaskSpec, work: &RunPlan) -> Result<(), SpecError> {
 
 /// Warnings about units of an exclusive service whose work outlives the task, judging by this host's unit files.
 fn outliving_work(spec: &ServiceSpec) -> Vec<String> {
+    if !delegate::applies_to(spec) {
+        return Vec::new();
+    }
+
     let of_task = |task: &TaskSpec| {
         let work = unit_of(task)?.ok()?;
         if let Err(error) = check_kernel_work(task, &work) {
@@ -63,7 +67,7 @@ fn outliving_work(spec: &ServiceSpec) -> Vec<String> {
             )
         })
     };
-    spec.tasks.iter().filter(|_| delegate::applies_to(spec)).filter_map(of_task).collect()
+    spec.tasks.iter().filter_map(of_task).collect()
 }
 
 /// Warnings about units with a PID file, which the host's tools cannot use.

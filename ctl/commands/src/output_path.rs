@@ -84,7 +84,9 @@ fn followed(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
     for _ in 0..MAX_LINKS {
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        if let (Ok(folder), Some(name)) = (local::canonicalize(folder), path.file_name()) {
+        if let Ok(folder) = local::canonicalize(folder)
+            && let Some(name) = path.file_name()
+        {
             path = folder.join(name);
         }
         let target = if path.starts_with("/proc") { None } else { local::read_link(&path).ok() };

@@ -88,8 +88,10 @@ impl Destination {
     /// A message, if `user` is not a valid name.
     pub fn with_user(&self, user: &str) -> Result<Self, String> {
         let host = self.text.rsplit_once('@').map_or(self.text.as_str(), |(_, host)| host);
-        let parsed = Self::parse(&format!("{user}@{host}")).ok().filter(|_| !user.contains([':', '[', ']']));
-        parsed.ok_or_else(|| format!("'{user}' is not the name of an account"))
+        match Self::parse(&format!("{user}@{host}")) {
+            Ok(parsed) if !user.contains([':', '[', ']']) => Ok(parsed),
+            _ => Err(format!("'{user}' is not the name of an account")),
+        }
     }
 
     /// Returns ssh with `options` and this destination; the caller appends the remote command. The host key is verified

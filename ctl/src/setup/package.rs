@@ -106,10 +106,11 @@ pub fn remedy(host: &Host) -> String {
 pub fn for_upgrade<'a>(request: &'a Request, host: &Host) -> Result<(&'a PathBuf, Relation), String> {
     let path =
         request.package(host).ok_or_else(|| format!("no package has its architecture; {}", remedy(host)))?;
-    let Some(comparison) = Comparison::of(&host.facts).filter(|_| host.facts.has("package_name", "muster"))
-    else {
-        return Err(format!("{} is not a package of Muster; correct --package", path.display()));
+    let comparison = match Comparison::of(&host.facts) {
+        Some(comparison) if host.facts.has("package_name", "muster") => comparison,
+        _ => return Err(format!("{} is not a package of Muster; correct --package", path.display())),
     };
+
     if let Some(other) = host.facts.one("muster_path").filter(|it| *it != PROGRAM) {
         return Err(format!(
             "it has {other}, which the package would not replace; upgrade it from source, as docs/how-to/upgrade.md describes"

@@ -222,13 +222,16 @@ pub fn inherited(requested: &[Program], hosts: &[Host], host: &Host) -> Vec<Prog
     if host.is_member() || host.is_leaving {
         return Vec::new();
     }
+
     let members = || hosts.iter().filter(|it| it.is_member() && !it.is_leaving).map(|it| &it.facts);
+    let requests_postgresql = requested.iter().any(|program| program.is(POSTGRESQL));
     // The major version must be the members', whichever the host's release prefers.
-    let default = postgresql_major(&host.facts).filter(|_| requested.iter().any(|it| it.is(POSTGRESQL)));
+    let default = if requests_postgresql { postgresql_major(&host.facts) } else { None };
     let installed = members().flat_map(|facts| facts.pairs("installed")).map(|(name, _)| name);
     let servers: BTreeSet<&str> = installed
         .filter(|name| name.strip_prefix("postgresql-").is_some_and(|it| Some(it) != default))
         .collect();
+
     known()
         .chain(servers.into_iter().filter_map(|name| Program::parse(name).ok()))
         .filter(|it| {

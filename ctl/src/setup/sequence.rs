@@ -126,9 +126,12 @@ impl Setup<'_> {
         warnings: &mut Vec<String>,
     ) -> Result<Vec<String>, Failure> {
         self.warn(warnings, &plan.warnings);
-        if let Some(risk) = upgrade::quorum_risk(plan, hosts).filter(|_| !self.yes) {
+        if !self.yes
+            && let Some(risk) = upgrade::quorum_risk(plan, hosts)
+        {
             confirmation::confirm(self.out, risk).await?;
         }
+
         let executor = self.executor(plan, "", "");
         let mut done = Vec::new();
         for (index, action) in plan.steps.iter().filter(|(_, action)| action.is_upgrade()) {

@@ -61,9 +61,10 @@ async fn survey(
         ["survey", &units].into_iter().chain(packages.iter().map(String::as_str)).collect();
     let facts = remote.call(&host, &words).await?;
     host.facts.extend(facts);
+
     let is_comparable =
         host.facts.is_debian() && (host.is_member() || host.facts.has_muster()) && !is_leaving;
-    if let Some(path) = request.package(&host).filter(|_| is_comparable) {
+    if is_comparable && let Some(path) = request.package(&host) {
         match package::compare(remote, &host, path).await {
             Ok(facts) => host.facts.extend(facts),
             Err(cause) if request.upgrade => {
@@ -73,6 +74,7 @@ async fn survey(
             Err(_) => {}
         }
     }
+
     if !host.is_member() && host.facts.reached().is_some_and(|it| !is_public(it)) {
         host.resolved = remote.resolve(destination).await;
     }

@@ -60,11 +60,12 @@ impl RelaySession {
         let mut ssh = destination.command(Prompts::Forbidden, &[]);
         ssh.arg(command).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut ssh = ssh.spawn().map_err(|error| cannot_run(error.kind()))?;
-        let (Some(stdin), Some(stdout), Some(mut stderr)) =
-            (ssh.stdin.take(), ssh.stdout.take(), ssh.stderr.take())
-        else {
-            return Err(cannot_run(std::io::ErrorKind::BrokenPipe));
-        };
+
+        let no_pipe = || cannot_run(std::io::ErrorKind::BrokenPipe);
+        let stdin = ssh.stdin.take().ok_or_else(no_pipe)?;
+        let stdout = ssh.stdout.take().ok_or_else(no_pipe)?;
+        let mut stderr = ssh.stderr.take().ok_or_else(no_pipe)?;
+
         let mut stdout = BufReader::new(stdout);
         let mut output = Vec::new();
         let mut errors = Vec::new();
@@ -78,6 +79,7 @@ impl RelaySession {
             Ok(Err(status)) => Some(status.as_ref().and_then(ExitStatus::code)),
             Err(_) => None,
         };
+
         collecting(&mut stderr, &mut errors, sleep(LAST_OUTPUT_TIMEOUT)).await;
         let text = format!("{}\n{}", String::from_utf8_lossy(&output), String::from_utf8_lossy(&errors));
         Err(match status {

@@ -36,14 +36,20 @@ async fn receive(mut chunks: Streaming<pb::SnapshotChunk>) -> Result<Download, S
     let incomplete = || Status::unavailable("the transfer of the backup ended early");
     let first = chunks.message().await?.ok_or_else(incomplete)?;
     let backup = first.backup.ok_or_else(|| Status::data_loss("the agent did not describe the backup"))?;
-    let size = usize::try_from(backup.bytes).ok().filter(|_| backup.bytes <= MAX_BACKUP_BYTES);
-    let size = size.ok_or_else(|| {
-        Status::out_of_range(format!("the backup is larger than the limit of {MAX_BACKUP_BYTES} bytes"))
-    })?;
+
+    let size = match usize::try_from(backup.bytes) {
+        Ok(size) if backup.bytes <= MAX_BACKUP_BYTES => size,
+        _ => {
+            let message = format!("the backup is larger than the limit of {MAX_BACKUP_BYTES} bytes");
+            return Err(Status::out_of_range(message));
+        }
+    };
+
     let mut file = Vec::with_capacity(size);
     while file.len() < size {
         file.extend_from_slice(&chunks.message().await?.ok_or_else(incomplete)?.data);
     }
+
     if Checksum::of(&file).sha256 != backup.checksum {
         return Err(Status::data_loss("the backup was damaged in transit: its checksum does not match"));
     }

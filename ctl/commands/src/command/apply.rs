@@ -237,7 +237,8 @@ async fn declare_edited(
 
 /// Muster has written the `confirmed_by = 0` of the draft, so leaving it there is no consent to asynchronous replication.
 fn keep_ambiguous_zero(old: &ServiceSpec, edited: &mut ServiceSpec) {
-    if let (Mode::Promotable(before), Mode::Promotable(after)) = (old.mode, &mut edited.mode)
+    if let Mode::Promotable(before) = old.mode
+        && let Mode::Promotable(after) = &mut edited.mode
         && before.confirmations == Confirmations::AmbiguousZero
         && after.confirmations == Confirmations::Stated(0)
     {
@@ -417,12 +418,15 @@ fn note_jobs(run: &Run, services: &[Declared], applied: &Applied) {
     let stopped: BTreeSet<&str> =
         statuses.filter(|it| it.state == ServiceState::Stopped).map(|it| it.name.as_str()).collect();
     let now = Cursor::Since(Timestamp(clock::wall_ms()));
+
     for Declared { spec, .. } in services.iter().filter(|it| !stopped.contains(it.spec.name.as_str())) {
-        let (Some(job), name) = (&spec.job, &spec.name) else { continue };
+        let Some(job) = &spec.job else { continue };
+        let name = &spec.name;
         let Some(times) = &job.schedule else {
             run.out.note(&format!("job {name} has no schedule; start a run with 'musterctl job run {name}'"));
             continue;
         };
+
         // The cluster may know a time zone that this host does not.
         if let Ok(schedule) = Schedule::new(times) {
             let ticks = schedule.ticks_after(now).take(SHOWN_TICKS);

@@ -37,21 +37,29 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 pub async fn drain(run: &mut Run, args: DrainArgs) -> Result<Exit, Failure> {
     let nodes = each_once(&args.nodes);
     let flag = args.if_revision.map(|_| "--if-revision").or(args.reboot.then_some("--reboot"));
-    if let Some(flag) = flag.filter(|_| nodes.len() > 1) {
+    if let Some(flag) = flag
+        && nodes.len() > 1
+    {
         return Err(Failure::Usage(format!("{flag} applies to the drain of one node; specify exactly one")));
     }
     check_names(run, &nodes).await?;
+
     let kept_away = if args.dry_run { Vec::new() } else { cordon_others(run, &nodes).await? };
+
     let mut plan = Plan::default();
     // The warning is optional, and the agent's own copy of the state is available without a leader.
     let before = run.client.get_status(true).await.ok();
     // A reboot waits for the absent voters, so its margin is not known yet.
     let is_immediate = !args.reboot || args.force;
-    plan.warnings
-        .extend(before.as_ref().filter(|_| is_immediate).and_then(|status| quorum_warning(status, &nodes)));
-    plan.warnings.extend(before.iter().flat_map(|status| slot_warnings(status, &nodes)));
+    if let Some(status) = &before {
+        if is_immediate && let Some(warning) = quorum_warning(status, &nodes) {
+            plan.warnings.push(warning);
+        }
+        plan.warnings.extend(slot_warnings(status, &nodes));
+    }
     let moving = before.map(|status| wait::node::exclusive_services_on(&status, &nodes)).unwrap_or_default();
     plan.warnings.iter().for_each(|warning| run.out.warn(warning));
+
     for node in &nodes {
         let request = pb::DrainRequest {
             node: node.clone(),
@@ -70,6 +78,7 @@ pub async fn drain(run: &mut Run, args: DrainArgs) -> Result<Exit, Failure> {
     for node in &kept_away {
         request(run, node, Act::Cordon(false)).await?;
     }
+
     if args.dry_run || args.detach {
         run.out.show_outcome(&plan)?;
         return Ok(Exit::Done);
@@ -77,6 +86,7 @@ pub async fn drain(run: &mut Run, args: DrainArgs) -> Result<Exit, Failure> {
     if !run.out.is_structured() {
         run.out.show_outcome(&plan)?;
     }
+
     run.wait_at_most(args.deadline.map_or(DRAIN_WAIT, |deadline| deadline + BEYOND_DEADLINE));
     let result = if args.while_moving {
         while_moving(run, &nodes).await
@@ -87,6 +97,7 @@ pub async fn drain(run: &mut Run, args: DrainArgs) -> Result<Exit, Failure> {
         };
         wait::until(run, |status, _| verdict(status)).await.map(|_| Vec::new())
     };
+
     if run.out.is_structured() {
         run.out.show(&plan)?;
     }

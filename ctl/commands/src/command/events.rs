@@ -113,7 +113,8 @@ fn since(request: pb::WatchRequest, args: &EventsArgs) -> Result<(pb::WatchReque
     let (limit, after_seq, truncated_at) = match (args.limit, &args.since) {
         (Some(limit), _) => (limit, None, None),
         (None, Some(_)) if since_revision > 0 => (u32::MAX, Some(u32::MAX), None),
-        (None, Some(_)) => (SINCE, None, Some(SINCE.into()).filter(|_| !args.follow)),
+        (None, Some(_)) if args.follow => (SINCE, None, None),
+        (None, Some(_)) => (SINCE, None, Some(SINCE.into())),
         (None, None) => (if args.follow { LAST_BEFORE_FOLLOWING } else { LAST }, None, None),
     };
     let request = pb::WatchRequest { since_revision, since_ms, after_seq, limit, ..request };

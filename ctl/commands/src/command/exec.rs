@@ -32,6 +32,7 @@ pub async fn exec(run: &mut Run, args: ExecArgs) -> Result<Exit, Failure> {
     let command = args.command;
     let on_host = args.on_host;
     let order = pb::ExecOrder { service, index, task, command, local_only: false, terminal, on_host };
+
     let mut session = match run.client.exec(order.clone()).await {
         Err(refusal) if matches!(&refusal, Failure::Remote { code, .. } if code == choice::WHICH_INSTANCE) => {
             let index = Some(choice::choose(run, &order.service, refusal).await?);
@@ -39,16 +40,19 @@ pub async fn exec(run: &mut Run, args: ExecArgs) -> Result<Exit, Failure> {
         }
         session => session?,
     };
+
     // Up to here, Ctrl-C interrupts this process.
     let screen = in_terminal.then(Screen::take).transpose();
     let mut screen = screen.map_err(|source| Failure::Io { doing: "configuring the terminal", source })?;
+
     let input = session.input.take();
     // Size changes are sent for as long as the command runs, even after the input has ended.
-    let mut sizes = Sizes { inputs: input.clone().filter(|_| in_terminal), unsent: None };
+    let mut sizes = Sizes { inputs: if in_terminal { input.clone() } else { None }, unsent: None };
     if let Some(input) = input {
         // The thread is not joined, because its read may block forever.
         std::thread::spawn(move || send_input(&input));
     }
+
     loop {
         let output = tokio::select! {
             output = session.next() => output.inspect_err(|_| if in_terminal { start_new_line() })?,
@@ -91,7 +95,8 @@ impl Sizes {
     /// Completes once the latest size has been sent. A command that reads no input leaves the queue full, and its output must
     /// still be shown.
     async fn send_latest(&mut self) {
-        if let (Some(inputs), Some(size)) = (&self.inputs, self.unsent)
+        if let Some(inputs) = &self.inputs
+            && let Some(size) = self.unsent
             && let Ok(room) = inputs.reserve().await
         {
             room.send(pb::ExecInput { input: Some(Input::Size(size)) });

@@ -28,17 +28,19 @@ pub async fn history(run: &mut Run, services: &[String], limit: u32) -> Result<E
     for service in &services {
         let found = events_of(run, service, limit).await?;
         let mut changes = declared(run, service, &found).await;
-        all.extend(found.into_iter().map(|event| {
-            let is_declaration = event.kind == APPLIED;
-            let changes = changes.remove(&event.revision).filter(|_| is_declaration).unwrap_or_default();
-            (event.revision, event.seq, Event::from(event).with_changes(changes))
-        }));
+        for event in found {
+            let of_revision = changes.remove(&event.revision).unwrap_or_default();
+            let shown = if event.kind == APPLIED { of_revision } else { Vec::new() };
+            all.push((event.revision, event.seq, Event::from(event).with_changes(shown)));
+        }
     }
+
     if all.is_empty() {
         let status = run.status().await?;
         services.iter().try_for_each(|service| find_service(&status, service).map(drop))?;
         run.out.note(&format!("no events are recorded for {}", super::listed(&services)));
     }
+
     all.sort_by_key(|(revision, seq, _)| (*revision, *seq));
     all.iter().try_for_each(|(_, _, event)| run.out.show_item(event))?;
     Ok(Exit::Done)

@@ -169,16 +169,19 @@ async fn remove(run: &mut Run, nodes: &[String], host_is_off: bool, detach: bool
 async fn remove_one(run: &mut Run, node: &str, host_is_off: bool) -> Result<pb::ActReply, Failure> {
     let status = run.status().await?;
     let volumes = only_current_copies(&status, node);
-    for service in volumes.iter().filter(|_| host_is_off) {
-        run.out.warn(&format!(
-            "{node} has the only current copy of the volumes of {service}; the removal gives up their latest writes"
-        ));
+    if host_is_off {
+        for service in &volumes {
+            run.out.warn(&format!(
+                "{node} has the only current copy of the volumes of {service}; the removal gives up their latest writes"
+            ));
+        }
     }
     for service in waiting_databases(&status, node) {
         run.out.warn(&format!(
             "service {service} has no primary, and its latest writes may exist only on {node}; the removal gives up that copy"
         ));
     }
+
     // The confirmation below must not give up the only current copy of a volume, so the cluster refuses that removal.
     let status = (!host_is_off && volumes.is_empty()).then_some(status);
     for (id, _) in status
@@ -191,6 +194,7 @@ async fn remove_one(run: &mut Run, node: &str, host_is_off: bool) -> Result<pb::
             "{id} is pinned to {node}, and stays down after the removal until you run 'musterctl move {id}'"
         ));
     }
+
     let left = status.map(|status| left_behind(&status, node)).unwrap_or_default();
     let is_confirmed = super::fence::release_for_removal(run, node, host_is_off).await?;
     if left.is_empty() {
@@ -207,6 +211,7 @@ async fn remove_one(run: &mut Run, node: &str, host_is_off: bool) -> Result<pb::
              replacement. The node will be permanently removed as if its host were powered off"
         ))?;
     }
+
     let act = Some(Act::Remove(true));
     // If instances were left behind, the operator has confirmed the removal above.
     let host_is_off = host_is_off || !left.is_empty();

@@ -104,12 +104,15 @@ impl Recovery {
 
 /// Returns a warning if the service is incomplete and none of its instances is still starting.
 fn obstacle(service: &pb::ServiceStatus) -> Option<String> {
-    if let Some(replication) = service.replication.as_ref().filter(|_| lacks_primary(service)) {
+    if let Some(replication) = &service.replication
+        && lacks_primary(service)
+    {
         let replicas = &replication.instances;
         if !replicas.is_empty() && replicas.iter().all(|replica| replica.state() == ReplicaState::Detached) {
             return Some(database_warning(service, &replication.obstacle));
         }
     }
+
     let wanted = service.instances.iter().filter(|instance| !instance.superseded && !instance.unwanted);
     let (stalled, placed): (Vec<&pb::InstanceStatus>, Vec<_>) =
         wanted.partition(|instance| instance.node.is_empty());

@@ -53,7 +53,11 @@ async fn old_hosts(run: &mut Run) -> Vec<String> {
     if state == RestoreState::Copy || names.is_empty() {
         return Vec::new();
     }
-    if let (RestoreState::Finished, Ok(status)) = (state, run.client.get_status(true).await) {
+
+    let status = run.client.get_status(true).await;
+    if state == RestoreState::Finished
+        && let Ok(status) = status
+    {
         names.retain(|name| status.nodes.iter().any(|node| node.name == *name));
     }
     names

@@ -46,12 +46,16 @@ pub(super) async fn pin(run: &mut Run, args: PinArgs, pin: pb::VotePin) -> Resul
     let status = run.status().await?;
     let names = each_once(&args.nodes);
     names.iter().try_for_each(|name| find_node(&status, name).map(drop))?;
+
     let mut replies = Vec::new();
     for name in &names {
         let request = pb::PinVoteRequest { node: name.clone(), pin: pin.into(), ..Default::default() };
         replies.push(run.client.pin_vote(request).await?);
     }
-    if let Some(last) = replies.last_mut().filter(|_| !args.detach) {
+
+    if !args.detach
+        && let Some(last) = replies.last_mut()
+    {
         report_voters(run, last).await?;
     }
     run.print_outcomes(
@@ -72,14 +76,17 @@ fn evaluate(
     patience: Duration,
     impossible_until: &mut Option<Instant>,
 ) -> Verdict {
-    let Some(voting) = status.voting.as_ref().filter(|_| status.pause.is_none()) else {
+    let Some(voting) = &status.voting else { return Verdict::Done };
+    if status.pause.is_some() {
         return Verdict::Done;
-    };
+    }
+
     if !voting.settled || has_lost_leadership(status) {
         *impossible_until = None;
     } else if voting.waiting.is_empty() || now >= *impossible_until.get_or_insert(now + patience) {
         return Verdict::Done;
     }
+
     let awaited = if voting.waiting.is_empty() { "the voters to change" } else { &voting.waiting };
     Verdict::Waiting(vec![awaited.to_owned()])
 }

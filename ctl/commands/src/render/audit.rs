@@ -8,8 +8,9 @@ use crate::output::{Paint, Screen, View};
 /// Formats the actor and the operation as one sentence.
 fn sentence(record: &Record, wide: bool) -> String {
     let local = super::local_user(&record.actor);
-    let from = record.from.clone().filter(|_| local.is_none());
+    let from = if local.is_none() { record.from.clone() } else { None };
     let mut text = local.unwrap_or_else(|| record.actor.clone());
+
     let mut add = |word: &str, part: &Option<String>| {
         if let Some(part) = part {
             text.push_str(&format!(" {word} {part}"));
@@ -23,6 +24,7 @@ fn sentence(record: &Record, wide: bool) -> String {
             record.role, record.revision, record.revision_before
         ));
     }
+
     text.push_str(&format!(": {}", record.verb));
     for part in record.target.iter().chain(&record.code) {
         text.push_str(&format!(" {part}"));

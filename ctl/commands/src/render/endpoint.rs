@@ -81,7 +81,9 @@ impl View for EndpointList {
         for service in &self.services {
             for endpoint in &service.endpoints {
                 let is_bare = service.ports.is_empty() && endpoint.ports.is_empty();
-                names.extend(endpoint.addresses.first().filter(|_| is_bare).cloned());
+                if is_bare && let Some(address) = endpoint.addresses.first() {
+                    names.push(address.clone());
+                }
                 names.extend(endpoint.address_port.values().cloned());
             }
         }

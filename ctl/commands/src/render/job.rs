@@ -53,18 +53,19 @@ pub(super) fn add_summary(head: &mut Table, job: &JobStatus, screen: &Screen) {
         let text = format!("{} ({})", seconds(time), due(at, screen));
         head.row(["next tick".into(), text.into()]);
     }
+
     for (label, run) in [("current run", &job.current), ("last run", &job.last)] {
         let Some(run) = run else { continue };
-        let on = run
-            .node()
-            .filter(|_| run.state != RunState::Queued)
-            .map(|node| format!(" on {node}"))
-            .unwrap_or_default();
+        let on = match run.node() {
+            Some(node) if run.state != RunState::Queued => format!(" on {node}"),
+            _ => String::new(),
+        };
         let when = time_format::relative(run.since_ms, screen.now_ms);
         let cause = run.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
         let text = format!("{}, {}{on} ({when}){cause}", run.id, run.state);
         head.row([label.into(), Cell::painted(text, run.state.paint())]);
     }
+
     if job.queued > 0 {
         head.row(["queued runs".into(), job.queued.to_string().into()]);
     }
@@ -174,15 +175,20 @@ fn add_run(table: &mut Table, run: &JobRun) {
         matches!(run.attempts.as_slice(), [only] if only.state == run.state || only.ended.is_none());
     let origin = run.tick.is_none().then_some(ON_REQUEST);
     let details: Vec<&str> = origin.into_iter().chain(run.message.as_deref()).collect();
+    let node = if is_single { run.node() } else { None };
     table.row([
         run.id.to_string().into(),
         seconds(run.tick.as_ref().unwrap_or(&run.queued)).into(),
         Cell::state(&run.state),
-        run.node().filter(|_| is_single).unwrap_or_default().into(),
+        node.unwrap_or_default().into(),
         duration(run.duration_ms),
         details.join("; ").into(),
     ]);
-    for attempt in run.attempts.iter().filter(|_| !is_single) {
+    if is_single {
+        return;
+    }
+
+    for attempt in &run.attempts {
         table.row([
             Cell::painted(format!(" #{}", attempt.number), Paint::Dim),
             Cell::painted(seconds(&attempt.started), Paint::Dim),

@@ -112,8 +112,11 @@ fn add_uris(head: &mut Table, replication: &Replication, database: Option<&str>)
 /// The strings that only some drivers accept. Without `wide`, libpq has only that for the recommended port.
 fn connection_strings(replication: &Replication, screen: &Screen) -> String {
     let published = replication.published_connection_string.as_ref();
-    let direct = replication.connection_string.as_ref().filter(|_| screen.wide || published.is_none());
-    let vip = replication.vip_connection_string.as_ref();
+    let shows_direct = screen.wide || published.is_none();
+    let direct = if shows_direct { replication.connection_string.as_ref() } else { None };
+    let shows_vip = screen.wide || replication.vip_uri.is_none();
+    let vip = if shows_vip { replication.vip_connection_string.as_ref() } else { None };
+
     let strings = [
         (
             "URI for other machines (not for node-postgres; set timeouts in the driver)",
@@ -121,15 +124,13 @@ fn connection_strings(replication: &Replication, screen: &Screen) -> String {
         ),
         ("connection string for the published port (libpq only, as in psql and psycopg)", published),
         ("connection string for the servers' own port (libpq only)", direct),
-        (
-            "connection string for the virtual IP (libpq only)",
-            vip.filter(|_| screen.wide || replication.vip_uri.is_none()),
-        ),
+        ("connection string for the virtual IP (libpq only)", vip),
         (
             "JDBC URL (add socketTimeout to detect a crash; it also limits statements)",
             replication.jdbc_url.as_ref(),
         ),
     ];
+
     // Not in a table: a wrapped line could not be copied.
     let lines = strings
         .into_iter()
@@ -156,12 +157,13 @@ fn remarks_of(replica: &Replica, now_ms: u64) -> impl Iterator<Item = Cell> {
     let warn = |text: String| Cell::painted(text, Paint::Warn);
     let pending = &replica.pending_restart;
     let is_down = replica.state == ReplicaState::Down;
-    let reported = replica
-        .reported
-        .as_deref()
-        .and_then(time_format::parse_iso)
-        .filter(|_| is_down && replica.position.is_some());
+    let reported = if is_down && replica.position.is_some() {
+        replica.reported.as_deref().and_then(time_format::parse_iso)
+    } else {
+        None
+    };
     let reinit = if is_down { "will be copied again when it returns" } else { "reinit in progress" };
+
     [
         reported.map(|at| {
             warn(format!(

@@ -39,14 +39,19 @@ fn place(service: &Service, screen: &Screen) -> String {
         }
         few => format!("on {}", few.join(", ")),
     };
+
+    // A running service has a reason only without a quorum.
+    let lacks_quorum =
+        service.state == ServiceState::Running && service.reason.is_some() && service.job.is_none();
+    if service.is_in_desired_state() && !lacks_quorum {
+        return nodes;
+    }
+
     let why = service
         .paused()
         .or_else(|| service.reason.clone())
         .or_else(|| service.instances.iter().find_map(|i| i.message.clone()));
-    // A running service has a reason only without a quorum.
-    let lacks_quorum =
-        service.state == ServiceState::Running && service.reason.is_some() && service.job.is_none();
-    match why.filter(|_| lacks_quorum || !service.is_in_desired_state()) {
+    match why {
         // The reason may concern another host than those listed, so it comes first and stands apart.
         Some(why) if !nodes.is_empty() => format!("{why} (placed: {})", nodes.trim_start_matches("on ")),
         Some(why) => why,
@@ -240,12 +245,15 @@ impl View for ServiceDetail {
         if let Some(reason) = &service.reason {
             head.row(["reason".into(), reason.as_str().into()]);
         }
-        if let Some(replicas) = service.replication.as_ref().filter(|_| service.wanted > 0) {
+        if let Some(replicas) = &service.replication
+            && service.wanted > 0
+        {
             replication::add_summary(&mut head, replicas, self.only_database.as_deref());
             if let Some(address) = &self.local_address {
                 head.row(["connect".into(), format!("{address} (on a node)").into()]);
             }
         }
+
         let counts =
             format!("{} desired, {} running, {} healthy", service.wanted, service.running, service.healthy);
         match &service.job {
@@ -265,6 +273,7 @@ impl View for ServiceDetail {
         for line in self.restore.iter().flat_map(super::data_backup::unfinished) {
             head.row(["restore".into(), line.into()]);
         }
+
         let revision = format!(
             "{}, created {}",
             service.revision,
@@ -280,6 +289,7 @@ impl View for ServiceDetail {
             let text = format!("{} (musterctl service rollback {})", self.former, service.name);
             head.row(["previous".into(), text.into()]);
         }
+
         for (kind, pairs) in [("label", &service.labels), ("annotation", &self.annotations)] {
             for (key, value) in pairs {
                 head.row([kind.into(), format!("{key} = {value}").into()]);

@@ -160,6 +160,7 @@ impl View for ClusterDetail {
         table.row(["name".into(), table::Cell::painted(cluster.name.as_str(), Paint::Bold)]);
         table.row(["id".into(), cluster.id.as_str().into()]);
         table.row(["leader".into(), cluster.leader.clone().unwrap_or_else(|| "none".to_owned()).into()]);
+
         let Quorum { voters, alive, margin } = cluster.quorum;
         table.row(["voters".into(), format!("{alive} of {voters} alive, margin {margin}").into()]);
         if let Some(voting) = &cluster.voting {
@@ -181,6 +182,7 @@ impl View for ClusterDetail {
                 table::Cell::painted(format!("until {}{why}", pause.until), Paint::Warn),
             ]);
         }
+
         table.row(["term".into(), cluster.term.to_string().into()]);
         table.row(["revision".into(), cluster.revision.to_string().into()]);
         if let Some(timing) = cluster.timing {
@@ -196,7 +198,10 @@ impl View for ClusterDetail {
                 table.row([key.into(), value.into()]);
             }
         }
-        if let (Some(acme), Some(ingress)) = (&cluster.acme, &cluster.ingress) {
+
+        if let Some(acme) = &cluster.acme
+            && let Some(ingress) = &cluster.ingress
+        {
             super::route::add_settings(&mut table, acme, ingress);
         }
         table.draw(screen)

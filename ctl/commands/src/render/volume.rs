@@ -128,11 +128,11 @@ impl View for VolumeList {
 }
 
 fn copy_details(copy: &VolumeCopy, screen: &Screen) -> String {
-    let stale =
-        copy.stale_since.as_ref().filter(|_| matches!(copy.state, CopyState::Stale | CopyState::Failed));
+    let is_stale = matches!(copy.state, CopyState::Stale | CopyState::Failed);
+    let stale_since = if is_stale { copy.stale_since.as_ref() } else { None };
     let details = [
         copy.progress.map(progress_text),
-        stale.map(|time| format!("stale since {}", since_iso(time, screen))),
+        stale_since.map(|time| format!("stale since {}", since_iso(time, screen))),
         copy.suspended.then(|| "writes are blocked".to_owned()),
         copy.forced.then(|| "made current by 'volume promote'".to_owned()),
         copy.error.clone(),

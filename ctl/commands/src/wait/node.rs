@@ -73,11 +73,11 @@ fn remaining_instances(status: &pb::ClusterStatus, node: &str, drain: &pb::Drain
         instances.filter(|(_, instance)| instance.node == node && !instance.state().is_over())
     {
         let blocked = drain.blocked.iter().find(|blocked| blocked.instance == instance.id);
-        let run = service
-            .job
-            .as_ref()
-            .and_then(|job| job.current.as_ref())
-            .filter(|_| instance.state() != InstanceState::Stopping);
+        let run = match &service.job {
+            Some(job) if instance.state() != InstanceState::Stopping => job.current.as_ref(),
+            _ => None,
+        };
+
         left.push(match (blocked, run) {
             (Some(blocked), _) if min_ready::is_cause_of(&blocked.reason) => {
                 format!("{}, which is blocked: {}; --force overrides min_ready", instance.id, blocked.reason)
@@ -98,6 +98,7 @@ fn remaining_instances(status: &pb::ClusterStatus, node: &str, drain: &pb::Drain
             (None, None) => format!("{} ({})", instance.id, super::service::state_of(instance)),
         });
     }
+
     if left.is_empty() {
         left.push(format!("{} instances on {node}", drain.remaining));
     }

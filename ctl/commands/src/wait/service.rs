@@ -106,18 +106,22 @@ impl Running {
     pub fn evaluate(&mut self, status: &pb::ClusterStatus, now: Instant) -> Verdict {
         let mut missing = Vec::new();
         let mut unplaced = None;
+
         // A failed release command or instance also halts the services that wait for it, but is the cause.
         let services = self.names.iter().filter_map(|name| find_service(status, name).ok());
         let mut failed = services.filter(|service| !self.patient && rollout::has_own_failure(service));
         if let Some(failure) = failed.find_map(|service| rollout::ended(service, self.declared)) {
             return Verdict::Over(failure);
         }
+
         for name in &self.names {
             let service = match find_service(status, name) {
                 Ok(service) => service,
                 Err(failure) => return Verdict::Over(failure),
             };
-            if let Some(failure) = rollout::ended(service, self.declared).filter(|_| !self.patient) {
+            if !self.patient
+                && let Some(failure) = rollout::ended(service, self.declared)
+            {
                 return Verdict::Over(failure);
             }
             if service.job.is_some() {
@@ -135,12 +139,14 @@ impl Running {
             if !self.patient && rollout::follows_canary(status, service) {
                 continue;
             }
+
             let own = volume::preparation(status, service)
                 .map_or_else(|| self.missing_of(service), |step| vec![step]);
             if !own.is_empty() {
                 missing.extend(blocked_stop(status, name));
             }
             missing.extend(own);
+
             let is_given_up = rollout::awaited_release(service).is_none()
                 && service.state() == ServiceState::Crashing
                 && service.instances.iter().all(|i| i.node.is_empty());
@@ -152,12 +158,17 @@ impl Running {
                 unplaced = stuck;
             }
         }
+
         if missing.is_empty() {
             return Verdict::Done;
         }
-        let Some(service) = unplaced.filter(|_| !self.patient) else {
-            self.unplaced_since = None;
-            return Verdict::Waiting(missing);
+
+        let service = match unplaced {
+            Some(service) if !self.patient => service,
+            _ => {
+                self.unplaced_since = None;
+                return Verdict::Waiting(missing);
+            }
         };
         let since = *self.unplaced_since.get_or_insert(now);
         if now.saturating_duration_since(since) < UNPLACED_FOR {
@@ -166,13 +177,7 @@ impl Running {
         if service.state() == ServiceState::Crashing {
             return Verdict::Over(crashing(service));
         }
-        Verdict::Over(Failure::Ended {
-            message: format!("service {} cannot be placed on any node: {}", service.name, service.reason),
-            hint: Some(format!(
-                "'musterctl service explain {}' shows how each node was evaluated",
-                service.name
-            )),
-        })
+        Verdict::Over(placement_failure(service))
     }
 
     /// A job needs no instance. Only `wait` expects anything of it: that it is started and can run.
@@ -189,15 +194,19 @@ impl Running {
         if self.may_be_stopped && (service.state() == ServiceState::Stopped || is_ending) {
             return Vec::new();
         }
-        if let Some(release) = rollout::awaited_release(service).filter(|_| !self.patient) {
+        if !self.patient
+            && let Some(release) = rollout::awaited_release(service)
+        {
             return vec![release];
         }
+
         let since = self.since.max(service.rollout);
         let mut missing = self.draining_predecessors(service);
         let mut ended = 0;
         if rollout::awaits_evidence(service) {
             missing.push(format!("the new version of {} to serve a request", service.name));
         }
+
         let awaits_approval = rollout::awaits_approval(service) && !self.patient;
         for instance in service.instances.iter().filter(|instance| !instance.superseded) {
             let is_outdated = instance.outdated || instance.generation < since;
@@ -231,6 +240,7 @@ impl Running {
         if let Some(replicas) = &service.replication {
             missing.extend(replication::missing(&service.name, replicas));
         }
+
         // An instance that was lost with its host stays listed until the host returns, and is not waited for.
         let is_old = |instance: &pb::InstanceStatus| {
             instance.superseded && !instance.unwanted && !instance.state().is_over()
@@ -238,6 +248,7 @@ impl Running {
         if missing.is_empty() && service.instances.iter().any(is_old) {
             missing.push(format!("the old instances of {} to stop", service.name));
         }
+
         let counts = service.running + ended >= service.wanted
             && (!self.healthy || service.healthy + ended >= service.wanted);
         if missing.is_empty() && !(counts && (service.state() == ServiceState::Running || ended > 0)) {
@@ -288,6 +299,13 @@ fn crashing(service: &pb::ServiceStatus) -> Failure {
         hint: Some(format!(
             "'musterctl service logs {name} --all-hosts' shows its output; correct the cause and apply again"
         )),
+    }
+}
+
+fn placement_failure(service: &pb::ServiceStatus) -> Failure {
+    Failure::Ended {
+        message: format!("service {} cannot be placed on any node: {}", service.name, service.reason),
+        hint: Some(format!("'musterctl service explain {}' shows how each node was evaluated", service.name)),
     }
 }
 

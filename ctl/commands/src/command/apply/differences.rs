@@ -59,7 +59,9 @@ fn add_changes(plan: &mut Plan, services: &[Declared], mut views: BTreeMap<Strin
     let mut budget = DiffBudget::default();
     for item in plan.items.iter_mut().filter(|item| item.action == PlanAction::Change) {
         let name = item.service.as_deref().unwrap_or_default();
-        let (Some(after), Some(mut view)) = (specs.get(name), views.remove(name)) else { continue };
+        let Some(mut view) = views.remove(name) else { continue };
+        let Some(after) = specs.get(name) else { continue };
+
         let stored = pb::ServiceView {
             spec: view.spec.take(),
             feature_level: view.feature_level,
@@ -71,6 +73,7 @@ fn add_changes(plan: &mut Plan, services: &[Declared], mut views: BTreeMap<Strin
                 vec!["no diff: this musterctl cannot read the current spec; upgrade musterctl".to_owned()];
             continue;
         };
+
         let after = after.as_stored_after(&before);
         let found = changes(&ServiceEntry::from(&before), &ServiceEntry::from(&after));
         plan.drift.extend(drift::of(&view, &found));

@@ -20,8 +20,13 @@ pub(super) fn parse(text: &str) -> Option<Result<pb::IngressSetting, Failure>> {
 }
 
 fn setting(key: &str, value: &str) -> Result<pb::IngressSetting, Failure> {
-    let file = value.strip_prefix('@').filter(|_| ["acme.ca", "ingress.trusted_proxies"].contains(&key));
-    let value = file.map_or_else(|| Ok(value.to_owned()), |path| read(key, path))?;
+    let accepts_file = ["acme.ca", "ingress.trusted_proxies"].contains(&key);
+    let file = if accepts_file { value.strip_prefix('@') } else { None };
+    let value = match file {
+        Some(path) => read(key, path)?,
+        None => value.to_owned(),
+    };
+
     IngressSettings::default().set(key, &value).map_err(|error| {
         let is_path = key == "acme.ca" && file.is_none() && !value.contains("-----");
         Failure::Usage(if is_path { format!("{error}; to read a file, write acme.ca=@FILE") } else { error })

@@ -15,6 +15,7 @@ pub async fn list(run: &mut Run, args: &EndpointsArgs) -> Result<Exit, Failure> 
     if names.iter().any(String::is_empty) {
         return Err(Failure::Usage("a service name is empty; omit it to list all services".to_owned()));
     }
+
     let mut list = EndpointList::default();
     for service in if names.is_empty() { vec![String::new()] } else { names.clone() } {
         let reply = run.client.list_endpoints(pb::ListEndpointsRequest { service, stale: run.stale }).await?;
@@ -24,11 +25,15 @@ pub async fn list(run: &mut Run, args: &EndpointsArgs) -> Result<Exit, Failure> 
     if let Some(port) = &args.port {
         select_port(&mut list, port, &names)?;
     }
+
     let mut hidden = 0;
-    for service in list.services.iter_mut().filter(|_| !args.all) {
-        hidden += service.endpoints.iter().filter(|endpoint| !endpoint.ready).count();
-        service.endpoints.retain(|endpoint| endpoint.ready);
+    if !args.all {
+        for service in &mut list.services {
+            hidden += service.endpoints.iter().filter(|endpoint| !endpoint.ready).count();
+            service.endpoints.retain(|endpoint| endpoint.ready);
+        }
     }
+
     run.out.show(&list)?;
     if hidden > 0 {
         run.out.note(&format!("instances that are not ready: {hidden}; add --all to list them"));

@@ -58,8 +58,9 @@ impl ContextEndpoints {
 
     /// Returns the value of the key `endpoints`.
     pub(super) fn list(&self, addresses: &[String]) -> Vec<String> {
-        let addresses = addresses.iter().filter(|_| self.has_addresses).cloned();
-        addresses.chain(self.logins.iter().map(ToString::to_string)).collect()
+        let mut endpoints = if self.has_addresses { addresses.to_vec() } else { Vec::new() };
+        endpoints.extend(self.logins.iter().map(ToString::to_string));
+        endpoints
     }
 
     /// Returns the instructions for the administrator, if the context needs a login.

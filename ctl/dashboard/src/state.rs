@@ -46,7 +46,11 @@ impl Tone {
 pub fn service(service: &Service) -> (Tone, &str) {
     let is_working =
         matches!(service.state, ServiceState::Idle | ServiceState::Queued | ServiceState::Running);
-    match service.job.as_ref().filter(|_| is_working) {
+    if !is_working {
+        return long_running(service);
+    }
+
+    match &service.job {
         Some(status) if status.has_failed() => (Tone::Warn, "last run failed"),
         // One tone, so that a job keeps its row in lists while it runs.
         Some(_) => (Tone::Ok, service.state.as_str()),

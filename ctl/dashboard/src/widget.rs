@@ -17,11 +17,13 @@ const MAX_CELLS: usize = 12;
 pub fn page(context: &Context<'_>, kind: &str, title: &str, content: &Markup) -> Markup {
     let status = context.status;
     let outage = state::critical(status).next().map(|finding| state::headline(finding).0);
+    let callout = if kind == "overview" { None } else { outage.as_deref() };
+
     html! {
         .body data-page=(kind) data-title=(title) data-cluster=(status.cluster.name)
             data-revision=(status.cluster.revision) data-services=(status.declared_services().count())
             data-nodes=(status.nodes.len()) data-outage=[outage.as_deref()] {
-            @if let Some(outage) = outage.as_deref().filter(|_| kind != "overview") {
+            @if let Some(outage) = callout {
                 p.callout.outage data-key="outage" {
                     (icon("warn", "bad")) b { (outage) } a.more href=(Page::Overview.href()) { "All problems" }
                 }

@@ -139,12 +139,14 @@ fn identity(
     credentials: Option<&ReloadableCredentials>,
 ) -> (String, UserRole, Option<Timestamp>) {
     let uses_certificate = endpoints.iter().any(Endpoint::needs_certificate);
-    match credentials.filter(|_| uses_certificate).map(|live| live.credentials().identity().clone()) {
-        Some(identity) => match identity.subject {
+    if uses_certificate && let Some(live) = credentials {
+        let identity = live.credentials().identity().clone();
+        match identity.subject {
             Subject::User { name, role } => (name.to_string(), role, Some(identity.ends)),
             Subject::Node(id) => (format!("node #{id}"), UserRole::Viewer, Some(identity.ends)),
-        },
-        None => (format!("operator uid {}", nix::unistd::geteuid()), UserRole::Admin, None),
+        }
+    } else {
+        (format!("operator uid {}", nix::unistd::geteuid()), UserRole::Admin, None)
     }
 }
 

@@ -86,7 +86,7 @@ pub fn form(context: &Context<'_>, action: Action, spec: Option<Loaded<'_, Spec>
 
 /// The form that starts or cancels a run. These have no plan.
 fn job(action: Action, name: &str, run: Option<&str>) -> Markup {
-    let run = run.and_then(|id| id.parse::<u64>().ok()).filter(|_| action == Action::Cancel);
+    let run = if action == Action::Cancel { run.and_then(|id| id.parse::<u64>().ok()) } else { None };
     let (label, title, description) = match (action, run) {
         (Action::Run, _) => ("Run", format!("Run {name}"), "Starts a run now. The schedule is not affected."),
         (_, Some(id)) => {

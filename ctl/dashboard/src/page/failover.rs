@@ -83,8 +83,9 @@ pub fn timeline(
     let tone = if open + missed + abandoned > 0 { Tone::Warn } else { Tone::Ok };
     let slowest = all.iter().filter_map(|recovery| recovery.total_ms).max().unwrap_or(0);
     let is_exclusive = |r: &&Recovery| context.service(&r.service).is_some_and(|s| s.mode == "exclusive");
-    let expiry =
-        first.phases.detect_ms.filter(|_| first.cause == "host-lost" && all.iter().any(is_exclusive));
+    let awaited_expiry = first.cause == "host-lost" && all.iter().any(is_exclusive);
+    let expiry = if awaited_expiry { first.phases.detect_ms } else { None };
+
     html! {
         section class={ "card incident tone-" (tone.class()) } data-section="failover" aria-label="Failover" {
             header {

@@ -232,10 +232,13 @@ fn recovery_tiles(own: &[&Recovery], is_known: bool) -> Markup {
         (duration(chart::elapsed(last)))
         @if let Some(target) = last.rto_ms { small { " target " (duration(target)) } }
     };
-    let spare = last.rto_ms.zip(last.total_ms).filter(|_| result == "met");
+    let spare_ms = match (last.rto_ms, last.total_ms) {
+        (Some(target), Some(total)) if result == "met" => Some(target.saturating_sub(total)),
+        _ => None,
+    };
     let note = html! {
         em class=(tone.class()) { (result) }
-        @if let Some((target, total)) = spare { ", with " (duration(target.saturating_sub(total))) " to spare" }
+        @if let Some(spare_ms) = spare_ms { ", with " (duration(spare_ms)) " to spare" }
     };
     html! { (tile("Last recovery", &value, &note)) (recoveries::targets_tile(own)) }
 }

@@ -84,7 +84,7 @@ pub(super) fn table(services: &[&Service], recoveries: &RecoveryList) -> Markup 
 
 /// The reason why a service is not in its desired state.
 pub(super) fn reason(service: &Service) -> Markup {
-    let reason = service.reason.as_deref().filter(|_| !service.is_in_desired_state());
+    let reason = if service.is_in_desired_state() { None } else { service.reason.as_deref() };
     html! { @if let Some(reason) = reason { p.reason { (reason) } } }
 }
 
@@ -110,9 +110,12 @@ pub(super) fn node_links(service: &Service) -> Markup {
 }
 
 fn recovery_link(recovery: &Recovery) -> Markup {
+    let is_incomplete = matches!(recovery.state, RecoveryState::InProgress | RecoveryState::Abandoned);
+    let total_ms = if is_incomplete { None } else { recovery.total_ms };
+
     html! {
         a.bad[recovery.rto_missed] href=(failover::href(recovery)) {
-            @match recovery.total_ms.filter(|_| !matches!(recovery.state, RecoveryState::InProgress | RecoveryState::Abandoned)) {
+            @match total_ms {
                 Some(total) => {
                     (duration(total))
                     @if recovery.rto_missed { ", missed" }

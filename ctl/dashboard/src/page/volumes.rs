@@ -164,8 +164,8 @@ fn copy_tone(copy: &VolumeCopy) -> Tone {
 
 fn copy_row(context: &Context<'_>, key: &str, label: &Markup, copy: &VolumeCopy) -> Markup {
     let is_reported = matches!(copy.role, CopyRole::Primary | CopyRole::Secondary);
-    let stale_since =
-        copy.stale_since.as_ref().filter(|_| matches!(copy.state, CopyState::Stale | CopyState::Failed));
+    let is_stale = matches!(copy.state, CopyState::Stale | CopyState::Failed);
+    let stale_since = if is_stale { copy.stale_since.as_ref() } else { None };
     let details = [
         copy.suspended.then(|| html! { "writes are suspended" }),
         stale_since.map(|since| html! { "stale since " (text::time(since, context.now_ms)) " UTC" }),

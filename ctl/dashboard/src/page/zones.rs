@@ -114,13 +114,15 @@ fn chips<'a>(
 fn node_card(context: &Context<'_>, node: &Node, chips: &[Chip<'_>]) -> Markup {
     let (tone, label) = state::node(node);
     let line = if tone == Tone::Info { Tone::Ok } else { tone };
+    let headroom_ms = if tone == Tone::Ok { node.lease.headroom_ms } else { None };
+
     html! {
         article class={ "node tone-" (tone.class()) } data-key=(node.name) data-node=(node.name) data-state=(node.state) {
             header {
                 span class={ "dot " (tone.class()) } {}
                 h4 { (widget::node_link(&node.name)) }
                 span.dim { (nodes::role(context, node)) }
-                @match node.lease.headroom_ms.filter(|_| tone == Tone::Ok) {
+                @match headroom_ms {
                     Some(headroom) => span.ms { (number(headroom)) " ms" },
                     None => span class={ "ms " (tone.class()) } { (label) },
                 }

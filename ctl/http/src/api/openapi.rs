@@ -281,6 +281,7 @@ fn content(route: &Route, generator: &mut SchemaGenerator) -> Value {
             json!({ "type": "object", "required": [key], "properties": { key: array } })
         }
     };
+
     let (DryRun::Flag(plan) | DryRun::Command(_, plan)) = route.dry_run;
     let plan = route.has_dry_run().then(|| plan(generator).to_value()).filter(|plan| *plan != result);
     let schema = match plan {
@@ -288,7 +289,10 @@ fn content(route: &Route, generator: &mut SchemaGenerator) -> Value {
         None => result,
     };
     let mut content = json!({ "application/json": { "schema": schema } });
-    if let (Output::Lines(_, item), true) = (route.output, route.flags.contains(&"follow")) {
+
+    if let Output::Lines(_, item) = route.output
+        && route.flags.contains(&"follow")
+    {
         let names: &[&str] = if route.command == "events" { &["event", "missing"] } else { &["line"] };
         let mut events: Vec<_> = names.iter().map(|name| (*name, item(generator).to_value())).collect();
         if route.command == "job logs" {

@@ -73,6 +73,7 @@ pub(super) fn translate(route: &Route, user: &str, request: Request) -> Result<C
     let parameters = route.parameters();
     let values = read_values(route, &parameters, &request)?;
     let is_dry_run = values.is_true("dry_run");
+
     let mut line = CommandLine::new(match route.dry_run {
         DryRun::Command(command, _) if is_dry_run => command,
         _ => route.command,
@@ -80,6 +81,7 @@ pub(super) fn translate(route: &Route, user: &str, request: Request) -> Result<C
     let name = name_in_path(route, &request.path)?;
     add_operands(&mut line, route, &name, &values)?;
     add_flags(&mut line, route, &parameters, &values);
+
     let input = match request.payload {
         Payload::ServiceFile { name, content } => {
             line.option("--file", name.to_owned());
@@ -100,6 +102,7 @@ pub(super) fn translate(route: &Route, user: &str, request: Request) -> Result<C
         }
         line.option("--if-revision", revision.to_owned());
     }
+
     // A retry may differ from the first attempt in `wait` and `confirm`, so they are added afterwards.
     let key = if route.is_write() { idempotency_key(route, &request.headers)? } else { None };
     if key.is_some() && values.is_true("prune") && !is_dry_run {
@@ -108,8 +111,11 @@ pub(super) fn translate(route: &Route, user: &str, request: Request) -> Result<C
             "remove the header; a repetition also removes the services that were created meanwhile",
         ));
     }
-    let idempotency =
-        key.filter(|_| !is_dry_run).map(|key| Idempotency::new(user, key, &line.arguments(), &input));
+    let idempotency = match key {
+        Some(key) if !is_dry_run => Some(Idempotency::new(user, key, &line.arguments(), &input)),
+        _ => None,
+    };
+
     add_controls(&mut line, route, &values)?;
     Ok(Call { line, input, idempotency, follows: values.is_true("follow") })
 }

@@ -52,7 +52,7 @@ fn rename_flags(text: &str, names: &[String]) -> String {
         if let Some((command, after)) = rest.strip_prefix("'muster").and_then(|it| it.split_once('\'')) {
             renamed.extend(["'muster", command, "'"]);
             rest = after;
-        } else if let Some((name, after)) = parameter_at(rest, names).filter(|_| starts_word) {
+        } else if starts_word && let Some((name, after)) = parameter_at(rest, names) {
             let quote = if renamed.ends_with('\'') { "" } else { "'" };
             renamed.extend([quote, &name, quote]);
             rest = after;

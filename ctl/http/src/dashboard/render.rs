@@ -132,9 +132,11 @@ async fn fragment(context: &Context<'_>, source: &Source<'_>) -> String {
             page::placement::fragment(name, loaded(&source.placement(name, index).await))
         }
         Page::Search => page::search::fragment(context),
-        Page::Action(action) => match route.get("name").filter(|_| *action == Action::Apply) {
-            Some(name) => page::action::form(context, *action, Some(loaded(&source.spec(name).await))),
-            None => page::action::form(context, *action, None),
+        Page::Action(action) => match route.get("name") {
+            Some(name) if *action == Action::Apply => {
+                page::action::form(context, *action, Some(loaded(&source.spec(name).await)))
+            }
+            _ => page::action::form(context, *action, None),
         },
     };
     finish(markup)

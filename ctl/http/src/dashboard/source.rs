@@ -315,7 +315,11 @@ impl Source<'_> {
             let cases = risks::cases(status);
             let mut results = Vec::new();
             let mut client = self.client(PLAN_LIMIT);
-            for loss in cases.simulated.iter().filter(|_| status.has_quorum()) {
+            if !status.has_quorum() {
+                return Ok((cases, results));
+            }
+
+            for loss in &cases.simulated {
                 match self.simulate(&mut client, loss).await {
                     Ok(simulation) => results.push(simulation),
                     Err(failure) if results.is_empty() => return Err(failure),
@@ -324,6 +328,7 @@ impl Source<'_> {
             }
             Ok((cases, results))
         };
+
         // The loss of a voter, or of any node in a small cluster, invalidates the result however recent it is.
         let alive = status.nodes.iter().filter(|node| node.session.is_some()).count();
         let key = format!("{} {}", status.cluster.quorum.margin, alive.min(LARGE_CLUSTER_NODES));

@@ -59,7 +59,7 @@ impl Pace {
     /// without a long pause after one.
     pub fn periodic(&self) -> Instant {
         // A single sample may be that of a stalled read.
-        let cost = self.cost().filter(|_| self.durations.len() > 1).unwrap_or_default();
+        let cost = if self.durations.len() > 1 { self.cost().unwrap_or_default() } else { Duration::ZERO };
         self.last_read + (cost * CHARGE * 2).clamp(PERIOD, MAX_PERIOD)
     }
 }

@@ -83,7 +83,11 @@ impl Poller<'_> {
     async fn refresh(&mut self, after_event: bool) {
         let previous = self.shared.latest.borrow().snapshot.clone();
         // An event can reach this agent's history after the leader has reported its revision.
-        let known = previous.as_ref().filter(|_| !after_event).and_then(|last| last.settled_revision());
+        let known = match &previous {
+            Some(last) if !after_event => last.settled_revision(),
+            _ => None,
+        };
+
         let latest = match read(&mut self.client, self.pace.cost(), known).await {
             Ok(reading) => {
                 self.pace.record(Instant::now(), reading.took);

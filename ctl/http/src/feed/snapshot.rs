@@ -122,11 +122,12 @@ impl Snapshot {
 
     /// Returns the event that brings a reader from version `sent` to this one. It is serialized once for all readers.
     pub(crate) fn frame_after(&self, sent: Option<u64>) -> Bytes {
-        match self.difference.as_ref().filter(|_| sent.is_some_and(|sent| sent + 1 == self.version)) {
-            Some(difference) => {
+        let has_previous_version = sent.is_some_and(|sent| sent + 1 == self.version);
+        match &self.difference {
+            Some(difference) if has_previous_version => {
                 self.change_frame.get_or_init(|| frame("change", &difference.message(&self.wire)))
             }
-            None => self.snapshot_frame.get_or_init(|| frame("snapshot", &self.status)),
+            _ => self.snapshot_frame.get_or_init(|| frame("snapshot", &self.status)),
         }
         .clone()
     }

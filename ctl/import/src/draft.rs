@@ -62,7 +62,9 @@ impl Names {
 pub fn vip(address: IpAddr, prefix: Option<u32>, interface: Option<&str>) -> (VipEntry, Option<String>) {
     // A host prefix needs no route.
     let prefix = prefix.filter(|length| *length != if address.is_ipv4() { 32 } else { 128 });
-    let note = prefix.filter(|_| interface.is_none()).map(|length| {
+    let (prefix_length, omitted) = if interface.is_some() { (prefix, None) } else { (None, prefix) };
+
+    let note = omitted.map(|length| {
         format!(
             "changed: {address}/{length} has no interface, so Muster uses the one in the same subnet; if there is \
              none, set interface and prefix_length"
@@ -71,7 +73,7 @@ pub fn vip(address: IpAddr, prefix: Option<u32>, interface: Option<&str>) -> (Vi
     let entry = VipEntry {
         address: Some(address.to_string()),
         interface: interface.map(str::to_owned),
-        prefix_length: prefix.filter(|_| interface.is_some()),
+        prefix_length,
         ..VipEntry::default()
     };
     (entry, note)

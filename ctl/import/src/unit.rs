@@ -31,6 +31,7 @@ pub fn import(found: &Found) -> Result<Imported, String> {
     let Some(bare) = name.strip_suffix(".service") else {
         return Err("only .service units run a program; import the service that this unit starts".to_owned());
     };
+
     let settings = Settings::read(&found.files)?;
     let mut reader = Reader {
         settings,
@@ -45,7 +46,8 @@ pub fn import(found: &Found) -> Result<Imported, String> {
     let mut command = reader.command(&env)?;
     let before = reader.commands_before(&env)?;
     let reload = reader.reload(kind, &env)?;
-    let kept = foreground::kept(&command).filter(|_| kind == Some("forking"));
+
+    let kept = if kind == Some("forking") { foreground::kept(&command) } else { None };
     let kind = if kept.is_some() { Some("simple") } else { kind };
     if let Some(kept) = kept {
         let why = "the program must stay in the foreground; the command below was changed accordingly";
@@ -55,6 +57,7 @@ pub fn import(found: &Found) -> Result<Imported, String> {
             reader.settings.set_default("Service", key, value);
         }
     }
+
     let exec = ExecEntry { reload, ..reader.exec(command, env) };
     let needs = reader.needs()?;
     let mut tasks = reader.before(before, &exec);
@@ -68,6 +71,7 @@ pub fn import(found: &Found) -> Result<Imported, String> {
         ..service(bare, ModeName::Exclusive)?
     };
     reader.rest();
+
     let mut notes: Vec<String> = about.into_iter().collect();
     notes.push(
         "exclusive: one instance in the whole cluster. For one on every host, set mode = \"everywhere\""

@@ -16,11 +16,13 @@ pub fn provide(parts: &mut [Part], vip: Option<IpAddr>) -> Result<(), String> {
     if vip.is_some() && !parts.iter().any(is_exclusive) {
         return Err("--vip needs a container with one instance; see 'musterctl service init vip'".to_owned());
     }
+
     for part in parts {
-        match vip.filter(|_| is_exclusive(part)) {
-            Some(address) => add_vip(part, address),
-            None => publish(part),
+        match vip {
+            Some(address) if is_exclusive(part) => add_vip(part, address),
+            _ => publish(part),
         }
+
         for port in ports(part) {
             let is_for_all = port.is_on_all_addresses();
             if !(is_for_all && vip.is_some() && is_exclusive(part)) {
@@ -60,17 +62,19 @@ pub fn publish(part: &mut Part) {
     let entry = &mut part.entry;
     let has_several = entry.task.iter().filter(|task| task.container.is_some()).count() > 1;
     for task in &mut entry.task {
-        let owner = task.name.as_ref().filter(|_| has_several);
+        let owner = if has_several { task.name.as_ref() } else { None };
         if let Some(container) = &mut task.container {
             container
                 .ports
                 .retain(|text| !text.parse().is_ok_and(|port| add_port(&mut entry.port, port, owner)));
         }
     }
+
     let published: Vec<u16> = entry.port.iter().filter_map(|port| port.publish).collect();
     if published.is_empty() {
         return;
     }
+
     // The load balancers reserve them.
     entry.resources.ports.retain(|port| !published.contains(port));
     let list: Vec<String> = published.iter().map(u16::to_string).collect();

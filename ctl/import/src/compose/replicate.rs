@@ -159,7 +159,11 @@ impl Plan {
         if let Some((volume, _)) = self.volumes.get(name) {
             return Some((volume, subpath));
         }
-        self.volumes.iter().filter(|_| !is_file(source)).find_map(|(directory, (volume, _))| {
+        if is_file(source) {
+            return None;
+        }
+
+        self.volumes.iter().find_map(|(directory, (volume, _))| {
             Some((volume, source.strip_prefix(directory.as_str()).filter(|below| below.starts_with('/'))?))
         })
     }
@@ -171,16 +175,18 @@ impl Plan {
         let task = &mut member.task;
         let notes = &mut member.notes;
         let container = task.container.get_or_insert_default();
+
         let mut of_host = Vec::new();
         for entry in std::mem::take(&mut container.volumes) {
             let (source, rest) = entry.split_once(':').unwrap_or((&entry, ""));
-            let Some((volume, below)) =
-                self.find(source).filter(|_| sources.iter().any(|known| known == source))
-            else {
+            let is_host_volume = sources.iter().any(|known| known == source);
+            let found = if is_host_volume { self.find(source) } else { None };
+            let Some((volume, below)) = found else {
                 of_host.push(source.to_owned());
                 container.volumes.push(entry);
                 continue;
             };
+
             storage::forget_notes(source, notes);
             let (target, options) = rest.split_once(':').unwrap_or((rest, ""));
             let path = if below.is_empty() { target.to_owned() } else { format!("{WHOLE_VOLUMES}/{volume}") };
@@ -202,6 +208,7 @@ impl Plan {
                 task.mounts.push(mount);
             }
         }
+
         let mut paths = task
             .mounts
             .iter()
@@ -213,6 +220,7 @@ impl Plan {
             member.count = None;
             notes.add("changed: it has one instance, because a replicated volume is mounted on one host");
         }
+
         let hidden = paths.find_map(|path| {
             Some((path, of_host.iter().find(|source| Path::new(source).starts_with(path))?))
         });
@@ -240,10 +248,12 @@ impl Plan {
                 ));
             }
         }
-        let Some(service) = entry.name.as_ref().filter(|_| entry.mode == Some(Choice(ModeName::Exclusive)))
-        else {
+
+        let Some(service) = &entry.name else { return };
+        if entry.mode != Some(Choice(ModeName::Exclusive)) {
             return;
-        };
+        }
+
         for (source, (name, size)) in &self.volumes {
             entry.volume.push(VolumeEntry {
                 name: Some(name.clone()),

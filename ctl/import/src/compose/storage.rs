@@ -267,9 +267,12 @@ fn volume(project: &str, name: &str, mut table: Table, notes: &mut Notes) -> Vol
     let own = table.convert("name", text).or_else(|| text(external.as_ref()?.get("name")?));
     let real =
         own.unwrap_or_else(|| if external.is_some() { name.to_owned() } else { format!("{project}_{name}") });
+
     table.convert("driver", |driver| text(driver).filter(|driver| driver == "local"));
     let is_local = table.0.iter().all(|(key, _)| key != "driver");
-    let volume = table.convert("driver_opts", |options| driver_options(options).filter(|_| is_local));
+    let volume =
+        table.convert("driver_opts", |options| if is_local { driver_options(options) } else { None });
+
     notes.lose_rest(&format!("volume {name}: "), table);
     volume.unwrap_or(Volume::Named(real))
 }

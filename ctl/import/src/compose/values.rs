@@ -122,7 +122,8 @@ pub fn duration(value: &Value) -> Option<Duration> {
             "d" => 86_400_000_000,
             _ => return None,
         };
-        (rest, micros) = (next, micros.checked_add(scaled(number, unit)?)?);
+        micros = micros.checked_add(scaled(number, unit)?)?;
+        rest = next;
     }
     Some(Duration::from_millis(micros.div_ceil(1000))).filter(|time| *time <= MAX_DURATION)
 }

@@ -108,9 +108,10 @@ impl Entry<'_> {
     }
 
     fn arguments(&self, command: &Command, notes: &mut Vec<String>) -> Vec<String> {
-        let account =
-            User::from_name(self.user).ok().flatten().filter(|_| !self.variables.contains_key("HOME"));
-        let enter = if account.is_some_and(|account| !account.dir.is_dir()) {
+        let account = User::from_name(self.user).ok().flatten();
+        let lacks_home =
+            !self.variables.contains_key("HOME") && account.is_some_and(|account| !account.dir.is_dir());
+        let enter = if lacks_home {
             notes.push(format!(
                 "changed: the command runs in /, because {} has no home directory on this host",
                 self.user
@@ -119,6 +120,7 @@ impl Entry<'_> {
         } else {
             ENTER_HOME
         };
+
         let shell = self.variable("SHELL").unwrap_or(DEFAULT_SHELL);
         let (shell, script) = if command.input.is_empty() && POSIX_SHELLS.contains(&base_name(shell)) {
             (shell, command.script.clone())

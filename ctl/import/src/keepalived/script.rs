@@ -44,12 +44,12 @@ impl<'a> Scripts<'a> {
 
     /// The user and group in `words`, or else the default ones.
     fn owner(&self, words: &[String]) -> Vec<String> {
-        match self.default_user.filter(|_| words.is_empty()) {
-            Some(setting) => {
+        match self.default_user {
+            Some(setting) if words.is_empty() => {
                 setting.mark.convert();
                 setting.words.iter().skip(1).cloned().collect()
             }
-            None => words.to_vec(),
+            _ => words.to_vec(),
         }
     }
 
@@ -223,11 +223,14 @@ fn health(definition: &Statement, command: Vec<String>) -> HealthEntry {
             .map(|text| Duration::try_from_secs_f64(text.parse().ok()?).ok());
         let valid =
             time.flatten().and_then(|time| u32::try_from(time.as_millis()).ok()).filter(|millis| *millis > 0);
-        if let Some(setting) = definition.last(keyword).filter(|_| valid.is_none()) {
+        if valid.is_none()
+            && let Some(setting) = definition.last(keyword)
+        {
             setting.mark.reject("it is not a positive number of seconds; the default applies");
         }
         valid.map(|millis| Duration::from_millis(millis.into()))
     };
+
     let interval = seconds("interval").unwrap_or(Duration::from_secs(1));
     let timeout = seconds("timeout").unwrap_or(interval);
     let failures = definition.value("fall").unwrap_or(1);
@@ -252,13 +255,20 @@ fn notifier(start: Option<Script>, end: Option<Script>) -> ExecEntry {
     let in_shell = |line: &str, command: Vec<String>| {
         ["/bin/sh", "-c", line, "notify"].map(str::to_owned).into_iter().chain(command).collect()
     };
+
     let clean_up = end.map(|Script { command, owner }| {
         // A clean-up command runs as root, so it changes the user itself.
-        let options = ["-u", "-g"].into_iter().zip(&owner).flat_map(|(option, name)| [option, name]);
-        let as_owner = ["runuser"].into_iter().chain(options).chain(["--"]).filter(|_| !owner.is_empty());
-        let command = in_shell(RUN_AND_SUCCEED, as_owner.map(str::to_owned).chain(command).collect());
+        let as_owner = if owner.is_empty() {
+            command
+        } else {
+            let options = ["-u", "-g"].into_iter().zip(&owner).flat_map(|(option, name)| [option, name]);
+            let runuser = ["runuser"].into_iter().chain(options).chain(["--"]);
+            runuser.map(str::to_owned).chain(command).collect()
+        };
+        let command = in_shell(RUN_AND_SUCCEED, as_owner);
         CleanUpEntry { command: CommandEntry(command), ..CleanUpEntry::default() }
     });
+
     let task = match start {
         Some(script) => exec(in_shell(RUN_AND_STAY, script.command), &script.owner),
         None => exec(vec!["sleep".to_owned(), "infinity".to_owned()], &[]),

@@ -148,7 +148,7 @@ impl Statement {
     /// Converts a setting that has one argument.
     pub fn value<T: FromStr>(&self, keyword: &str) -> Option<T> {
         let setting = self.last(keyword)?;
-        let value = setting.word(1).parse().ok().filter(|_| setting.words.len() == 2);
+        let value = if setting.words.len() == 2 { setting.word(1).parse().ok() } else { None };
         match value {
             Some(_) => setting.mark.convert(),
             None => setting.mark.reject("the value is invalid or not supported"),

@@ -122,13 +122,21 @@ fn scores<'a>(cib: &Cib<'a>, constraint: &'a Element) -> Result<Vec<(Requirement
 
 /// Converts an expression. Attributes that agents set at run time, such as `pingd`, have no label.
 fn condition(cib: &Cib<'_>, expression: &Element) -> Option<Requirement> {
-    let label = match expression.take("attribute").filter(|_| expression.tag == "expression")? {
+    let attribute = expression.take("attribute")?;
+    if expression.tag != "expression" {
+        return None;
+    }
+    let label = match attribute {
         "#uname" => NODE_LABEL,
         name => cib.labels.get(name).filter(|name| **name != NODE_LABEL)?,
     };
+
     let is_literal = expression.take_if("value-source", |source| source == "literal")
         && expression.take_if("type", |kind| matches!(kind, "string" | "integer"));
-    let value = || Some(vec![expression.take("value").filter(|_| is_literal)?.to_owned()]);
+    let value = || {
+        let value = expression.take("value")?;
+        if is_literal { Some(vec![value.to_owned()]) } else { None }
+    };
     let test = match expression.take("operation")? {
         "eq" => Test::In(value()?),
         "ne" => Test::NotIn(value()?),
@@ -136,6 +144,7 @@ fn condition(cib: &Cib<'_>, expression: &Element) -> Option<Requirement> {
         "not_defined" => Test::HasNot,
         _ => return None,
     };
+
     expression.mark.convert();
     Some(Requirement { label: label.to_owned(), test })
 }

@@ -34,6 +34,7 @@ pub fn configuration(text: &str) -> Result<Element, String> {
     if is_too_deep(text) {
         return Err(format!("elements are nested more than {MAX_ELEMENT_DEPTH} deep; {EXPORT}"));
     }
+
     let options = roxmltree::ParsingOptions { nodes_limit: MAX_XML_NODES, ..Default::default() };
     let document = roxmltree::Document::parse_with_options(text, options).map_err(|error| match error {
         roxmltree::Error::DtdDetected => format!("a CIB has no document type declaration; {EXPORT}"),
@@ -49,9 +50,15 @@ pub fn configuration(text: &str) -> Result<Element, String> {
         }
         other => format!("invalid XML at line {}, column {}; {EXPORT}", other.pos().row, other.pos().col),
     })?;
+
     let root = document.root_element();
-    let mut candidates = std::iter::once(root).chain(root.children().filter(|_| root.has_tag_name("cib")));
-    let found = candidates.find(|node| node.has_tag_name("configuration"));
+    let found = if root.has_tag_name("configuration") {
+        Some(root)
+    } else if root.has_tag_name("cib") {
+        root.children().find(|node| node.has_tag_name("configuration"))
+    } else {
+        None
+    };
     found.map(Element::new).ok_or_else(|| format!("not a Pacemaker CIB: it has no <configuration>; {EXPORT}"))
 }
 

@@ -42,7 +42,8 @@ impl Reader {
             let text = self.expanded(key, &word.text);
             pieces.push(if takes_variables { split(&text) } else { vec![Piece::Text(text)] });
         }
-        let known = |name: &String| env.get(name).filter(|_| is_fixed).map(String::as_str);
+
+        let known = |name: &String| if is_fixed { env.get(name).map(String::as_str) } else { None };
         let plain: Option<Vec<Vec<String>>> = pieces.iter().map(|word| plain(word, known)).collect();
         plain.map_or_else(|| in_shell(&pieces), |words| words.concat())
     }

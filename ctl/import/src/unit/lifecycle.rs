@@ -20,17 +20,21 @@ impl Reader {
         let text = self.one("TimeoutStartSec");
         let time = text.as_deref().and_then(values::time).filter(is_legal);
         if matches!(kind, Some("notify" | "notify-reload")) {
-            if let Some(text) = text.filter(|_| time.is_none()) {
+            if let Some(text) = text
+                && time.is_none()
+            {
                 self.note("TimeoutStartSec", &text, "start_timeout is at most 7d");
             }
             let start_timeout = time.map(whole);
             return Some(HealthEntry { notify: true, start_timeout, ..HealthEntry::default() });
         }
+
         if let Some(text) = text {
             let why =
                 "the start timeout requires a health check; add [service.task.health] with start_timeout";
             self.note("TimeoutStartSec", &text, why);
         }
+
         let why = match kind? {
             "simple" | "exec" | "idle" => return None,
             "forking" => {
@@ -131,9 +135,10 @@ impl Reader {
         let signal = self.one("ReloadSignal").unwrap_or_else(|| "HUP".to_owned());
         let mut commands = self.commands("ExecReload")?;
         let Some(last) = commands.pop() else {
-            let signal = reload_signal(&signal).filter(|_| kind == Some("notify-reload"));
+            let signal = if kind == Some("notify-reload") { reload_signal(&signal) } else { None };
             return Ok(signal.map(Reload::Signal));
         };
+
         for other in commands {
             self.note("ExecReload", &typed(&other), "reload supports one command; the last one is used");
         }

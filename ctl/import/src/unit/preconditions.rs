@@ -83,17 +83,19 @@ impl Reader {
                 self.note("PrivateTmp", "yes", "each task has its own /tmp; pass files in runtime_directory");
             }
         }
+
         let is_only = commands.len() == 1;
         // With this setting, the unit's user applies only to the main program.
         let start_only =
             !commands.is_empty() && self.one("PermissionsStartOnly").is_some_and(|text| values::truth(&text));
+
         let task = |(at, (prefixes, command)): (usize, (String, Vec<String>))| {
             let name = if is_only { "before".to_owned() } else { format!("before-{}", at + 1) };
             let as_root = start_only || prefixes.contains(['+', '!']);
             let exec = ExecEntry {
                 command: CommandEntry(if prefixes.contains('-') { may_fail(command) } else { command }),
-                user: exec.user.clone().filter(|_| !as_root),
-                group: exec.group.clone().filter(|_| !as_root),
+                user: if as_root { None } else { exec.user.clone() },
+                group: if as_root { None } else { exec.group.clone() },
                 directory: exec.directory.clone(),
                 runtime_directory: exec.runtime_directory.clone(),
                 state_directory: exec.state_directory.clone(),

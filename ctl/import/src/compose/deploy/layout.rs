@@ -108,7 +108,7 @@ fn is_movable(member: &Member) -> bool {
 }
 
 fn routed_port(member: &Member) -> Result<u16, String> {
-    let only = member.ports.first().copied().filter(|_| member.ports.len() == 1);
+    let only = if member.ports.len() == 1 { member.ports.first().copied() } else { None };
     let port = member.extension.port.or(only);
     port.ok_or_else(|| {
         format!("services.{}.x-muster: add port, the port on which the container serves HTTP", member.name)

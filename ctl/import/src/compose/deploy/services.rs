@@ -122,7 +122,7 @@ fn port_name(member: &Member, suffix: &str) -> String {
 
 /// A named port that leads to a port of this container.
 fn port_to(entry: &ServiceEntry, member: &Member, inside: u16, name: String) -> PortEntry {
-    let owner = member.task.name.as_ref().filter(|_| entry.task.len() > 1);
+    let owner = if entry.task.len() > 1 { member.task.name.as_ref() } else { None };
     PortEntry { name: Some(name), ..address::automatic_port(&entry.port, inside, owner) }
 }
 

@@ -37,7 +37,9 @@ impl AutoscalerStatus {
     pub fn of(&self, state: &State, name: &ServiceName) -> Option<v1::AutoscalingStatus> {
         let service = state.services.get(name)?;
         let spec = Some(muster_wire::scale_to_proto(service.spec.scale.as_ref()?));
-        let latest = self.latest.get(name).filter(|_| service.wanted).cloned().unwrap_or_default();
+        let latest = if service.wanted { self.latest.get(name) } else { None };
+        let latest = latest.cloned().unwrap_or_default();
+
         Some(v1::AutoscalingStatus {
             spec,
             paused: service.is_scaling_paused,
@@ -52,7 +54,11 @@ impl AutoscalerStatus {
 
 /// The number of instances of a replicated service that should run but are on no live node.
 pub(crate) fn unplaced(state: &State, service: &Service) -> u32 {
-    let (Mode::Replicated { count }, true) = (service.spec.mode, service.wanted) else { return 0 };
+    let Mode::Replicated { count } = service.spec.mode else { return 0 };
+    if !service.wanted {
+        return 0;
+    }
+
     let placed = state.slots_of(&service.spec.name).filter(|(id, slot)| {
         id.index < u64::from(count) && slot.placements.iter().any(|placement| !placement.is_orphaned())
     });

@@ -36,7 +36,11 @@ pub(super) fn context_of<T>(request: &Request<T>) -> CallContext {
 /// The value of `grpc-timeout`: up to eight digits and a unit.
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let count: u64 = digits.parse().ok().filter(|_| digits.len() <= 8)?;
+    if digits.len() > 8 {
+        return None;
+    }
+
+    let count: u64 = digits.parse().ok()?;
     Some(match unit {
         "H" => Duration::from_secs(count.saturating_mul(3600)),
         "M" => Duration::from_secs(count.saturating_mul(60)),

@@ -123,9 +123,10 @@ where
     fn call(&mut self, request: Request<Body>) -> Answer {
         let content_type = request.headers().get(CONTENT_TYPE);
         let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-        match self.http.as_ref().filter(|_| !is_grpc).cloned() {
-            Some(http) => Box::pin(async move { Ok(http.oneshot(request).await?.map(Body::new)) }),
-            None => self.grpc.call(request),
+        if !is_grpc && let Some(http) = self.http.clone() {
+            Box::pin(async move { Ok(http.oneshot(request).await?.map(Body::new)) })
+        } else {
+            self.grpc.call(request)
         }
     }
 }

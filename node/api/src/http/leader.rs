@@ -66,13 +66,14 @@ fn local_session(state: &ClusterState, service: &Service, me: NodeId) -> Result<
     let Some(placement) = slots.next().and_then(|(_, slot)| slot.current()) else {
         return Err(unavailable("the service is not running on any node"));
     };
-    let session = placement.session.filter(|_| placement.node == me && Placement::is_running(placement));
-    session.ok_or_else(|| {
-        unavailable(&format!(
+
+    match placement.session {
+        Some(session) if placement.node == me && Placement::is_running(placement) => Ok(session),
+        _ => Err(unavailable(&format!(
             "the service is not running on this node; it is placed on {}",
             state.name_of(placement.node)
-        ))
-    })
+        ))),
+    }
 }
 
 pub(super) fn unavailable(why: &str) -> Reply {

@@ -57,8 +57,10 @@ fn check_standby(assessment: &Assessment<'_>, node: NodeId, limit: Option<u64>) 
     } else if !assessment.is_streaming(id) {
         return Err("the instance on this node does not replicate from the primary".to_owned());
     }
+
     let Some(limit) = limit else { return Ok(()) };
-    match assessment.set.lag(&assessment.context, id).filter(|_| !assessment.is_stale(primary)) {
+    let lag = if assessment.is_stale(primary) { None } else { assessment.set.lag(&assessment.context, id) };
+    match lag {
         Some(lag) if lag <= limit => Ok(()),
         Some(lag) => Err(format!("the standby on this node has a lag of {lag}, and the limit is {limit}")),
         None => Err("the lag of the standby on this node is not known".to_owned()),

@@ -199,7 +199,7 @@ pub fn shortened(mut text: String) -> String {
 fn view(state: &State, now: Timestamp, data: v1::DataBackupsView) -> v1::BackupsView {
     let backups = &state.backups;
     // After a failure the delay is known only to the leader's backup task.
-    let next = next_due(state, now).filter(|_| backups.last_failure.is_none());
+    let next = if backups.last_failure.is_none() { next_due(state, now) } else { None };
     v1::BackupsView {
         state: condition::of(state, now).to_string(),
         schedule: backups.schedule.as_ref().map(|(schedule, _)| muster_wire::schedule_to_proto(schedule)),

@@ -21,9 +21,12 @@ impl Operations {
         conditions: Option<v1::Conditions>,
     ) -> OpResult<CallContext> {
         let conditions = conditions.unwrap_or_default();
-        if let Some(summary) = context.note.summary().filter(|_| conditions.dry_run) {
+        if conditions.dry_run
+            && let Some(summary) = context.note.summary()
+        {
             context.note.summarize(CallSummary::new(summary.verb, format!("{} dry-run", summary.target)));
         }
+
         if conditions != v1::Conditions::default() {
             // The plan of a dry run must include every write that was acknowledged before the call.
             let newest = Box::pin(self.newest_revision(context)).await?;

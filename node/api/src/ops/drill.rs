@@ -48,9 +48,12 @@ impl Operations {
         let planned = self.plan_drill(context, state, &request).await;
         let id = convert::request_id(request.request);
         // The drill that an earlier attempt of this request started is no reason to refuse it.
-        if let Some(earlier) = self.earlier_drill(id).filter(|_| !request.dry_run) {
+        if !request.dry_run
+            && let Some(earlier) = self.earlier_drill(id)
+        {
             return earlier;
         }
+
         let DrillPlan { command, instances } = planned?;
         let revision = if request.dry_run {
             0

@@ -110,8 +110,11 @@ impl Operations {
         purpose: FencePurpose,
         request: &v1::FenceNodeRequest,
     ) -> Option<String> {
-        let device =
-            state.fencing.devices.get(&request.device).filter(|_| purpose != FencePurpose::Unfence)?;
+        if purpose == FencePurpose::Unfence {
+            return None;
+        }
+
+        let device = state.fencing.devices.get(&request.device)?;
         if device.config.kind == DeviceKind::Power
             && !state.has_quorum_after_fence(
                 node.id,
@@ -121,6 +124,7 @@ impl Operations {
         {
             return Some("the cluster would lose its quorum; restore or add other voters first".to_owned());
         }
+
         let exclusive = state
             .placements_on(node.id)
             .filter(|(slot, _)| state.is_exclusive(&slot.service) || state.is_primary(slot));

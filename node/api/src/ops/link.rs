@@ -123,8 +123,11 @@ impl Operations {
             let _queued = self.handles.fenced.try_send(SessionId(request.session));
             return Ok(v1::RelayFencedReply {});
         }
-        let leader =
-            raft.leader.map(NodeId).filter(|_| !context.forwarded).ok_or_else(|| self.not_leader())?;
+
+        let leader = match raft.leader {
+            Some(leader) if !context.forwarded => NodeId(leader),
+            _ => return Err(self.not_leader().into()),
+        };
         request.sender = Some(sender(&self.state(), self.handles.me));
         self.forward_to(context, leader, request).await
     }

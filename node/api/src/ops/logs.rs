@@ -167,9 +167,16 @@ impl Hosts {
                 continue;
             }
             placed.extend(slot.placements.iter().map(|p| p.node));
-            placed.extend(slot.failures.iter().map(|f| f.node).filter(|_| slot.placements.is_empty()));
+            if slot.placements.is_empty() {
+                placed.extend(slot.failures.iter().map(|f| f.node));
+            }
         }
-        placed.extend(last_run_node(state, service).filter(|_| placed.is_empty()));
+        if placed.is_empty()
+            && let Some(node) = last_run_node(state, service)
+        {
+            placed.insert(node);
+        }
+
         let askable = state.live_sessions().map(|session| session.node).chain([me]).collect();
         Self { placed, askable }
     }

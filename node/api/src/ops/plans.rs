@@ -136,15 +136,22 @@ fn explain(
 ) -> Result<v1::PlanReply, ApiError> {
     let name = convert::service_name(&request.service)?;
     let slot = request.index.map(|index| SlotId { service: name.clone(), index });
-    if let Some(trial) = jobs::with_next_run(state, &name, now).filter(|_| request.index.unwrap_or(0) == 0) {
+    if request.index.unwrap_or(0) == 0
+        && let Some(trial) = jobs::with_next_run(state, &name, now)
+    {
         let items = scheduler::explain_service(&trial, &name, None, now, budget)?;
         let summary = format!("job {name} is idle; this is where a run would be placed now");
         return Ok(v1::PlanReply { changes: false, ..reply(state, &items, summary, budget) });
     }
+
     let items = scheduler::explain_service(state, &name, slot.as_ref(), now, budget)?;
-    if let Some(slot) = slot.filter(|_| items.is_empty() && !budget.has_ended()) {
+    if let Some(slot) = slot
+        && items.is_empty()
+        && !budget.has_ended()
+    {
         return Err(Refusal::NoSuchInstance(slot).into());
     }
+
     let placed = items.iter().filter(|item| item.node.is_some()).count();
     let mut summary = format!("service {name}: {placed} of {} instances are placed", items.len());
     if let Some(assessment) = Assessment::of(state, &name, now) {

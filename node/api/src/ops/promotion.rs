@@ -163,10 +163,11 @@ fn prepare_switchover(
         let target = node.map_or(Some(None), |node| set.member_on(node).map(Some))?;
         set.switchover_objection(&context, target)
     });
-    if let Some(objection) = objection.as_ref().filter(|_| !force) {
+    if !force && let Some(objection) = &objection {
         let why = format!("{objection}; 'musterctl service switchover {service} --force' overrides this");
         return Err(Refusal::Promotion { service: service.clone(), why }.into());
     }
+
     Ok(Prepared {
         command: PromotionCommand::Switchover { to: node },
         done: format!(
@@ -182,11 +183,15 @@ fn prepare_switchover(
 fn check_virtual_ips(state: &State, service: &ServiceName, node: NodeId) -> Result<(), Refusal> {
     let set = state.replica_sets.get(service);
     let is_read_only = set.is_some_and(|set| set.member_on(node).is_some_and(|id| set.is_read_only(id)));
-    let host = state.session_of(node).zip(state.services.get(service)).filter(|_| is_read_only);
-    let fault = host.and_then(|(session, declared)| {
-        session.lacks(&declared.spec).find(|path| matches!(path, HostPath::Vip(_)))
-    });
+    if !is_read_only {
+        return Ok(());
+    }
+
+    let Some(session) = state.session_of(node) else { return Ok(()) };
+    let Some(declared) = state.services.get(service) else { return Ok(()) };
+    let fault = session.lacks(&declared.spec).find(|path| matches!(path, HostPath::Vip(_)));
     let Some(fault) = fault else { return Ok(()) };
+
     let why = format!(
         "{} {fault}; remove or change the vip task in the service file, apply it with --detach, and repeat this command",
         state.name_of(node)
@@ -197,8 +202,10 @@ fn check_virtual_ips(state: &State, service: &ServiceName, node: NodeId) -> Resu
 /// Describes the writes that a promotion loses; `None` if it provably loses nothing.
 fn loss_warnings(state: &State, service: &ServiceName, node: NodeId, now: Timestamp) -> Option<Vec<String>> {
     let (set, context) = state.replica_set(service, state.now)?;
-    let (Phase::Electing(election), Some(id)) = (&set.phase, set.member_on(node)) else { return None };
+    let Phase::Electing(election) = &set.phase else { return None };
+    let id = set.member_on(node)?;
     set.clone().request_promotion(&context, id, false).err()?;
+
     let task = state.services.get(service).map(Arc::as_ref)?.spec.replicated_task()?;
     let text = |at: Position| match task.driver.as_postgres() {
         Some(_) => format!("LSN {} on timeline {}", lsn(at.offset), at.timeline),
@@ -212,6 +219,7 @@ fn loss_warnings(state: &State, service: &ServiceName, node: NodeId, now: Timest
         None if period.is_some() => "no instance has reported a later position".to_owned(),
         None => "the extent of the loss is unknown".to_owned(),
     };
+
     let warnings = [
         format!(
             "every write after {} is given up, even if it was acknowledged; {newest}. Instances that have such writes \

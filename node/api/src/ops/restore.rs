@@ -123,7 +123,9 @@ impl Operations {
 
 /// Refuses if a voter of the old cluster responds on a host in `names` or, during the hold, on one that was confirmed earlier.
 async fn check_hosts_are_off(state: &State, names: &[NodeName]) -> Result<(), Refusal> {
-    let (Some(restore), Some(cluster)) = (&state.restore, &state.cluster) else { return Ok(()) };
+    let Some(restore) = &state.restore else { return Ok(()) };
+    let Some(cluster) = &state.cluster else { return Ok(()) };
+
     let hosts = restore
         .hosts
         .iter()
@@ -139,6 +141,7 @@ async fn check_hosts_are_off(state: &State, names: &[NodeName]) -> Result<(), Re
     if running.is_empty() {
         return Ok(());
     }
+
     let named: Vec<&str> = running.iter().take(HOSTS_NAMED).map(NodeName::as_str).collect();
     Err(Refusal::Restore(format!(
         "these hosts are not off: {}. Their voter processes respond, so they may still run services of the old cluster; on \
@@ -199,7 +202,11 @@ fn unknown_hosts(restore: &Restore) -> String {
 
 /// Returns the problems for `status` and `check`.
 pub(super) fn problems(state: &State, _now: Timestamp) -> Vec<v1::Problem> {
-    let Some(restore) = state.restore.as_ref().filter(|_| state.is_held()) else { return Vec::new() };
+    let Some(restore) = &state.restore else { return Vec::new() };
+    if !state.is_held() {
+        return Vec::new();
+    }
+
     let next = match unknown_hosts(restore).as_str() {
         "" => "run 'musterctl recover finish'".to_owned(),
         hosts => format!("it waits for {hosts}; see 'musterctl recover status'"),

@@ -54,7 +54,10 @@ fn describe(reply: &Reply) -> String {
 /// Returns the result of an earlier attempt of the request, if one is recorded. A recorded refusal is an error.
 pub(super) fn recorded(state: &State, request: Option<v1::RequestId>) -> Result<Option<Reply>, ApiError> {
     let id = convert::request_id(request);
-    state.clients.answered(id).filter(|_| state.clients.knows(id)).transpose().map_err(ApiError::Judged)
+    if !state.clients.knows(id) {
+        return Ok(None);
+    }
+    state.clients.answered(id).transpose().map_err(ApiError::Judged)
 }
 
 impl Operations {

@@ -43,22 +43,25 @@ impl Operations {
                 })
                 .await;
         }
+
         let specs = specs(&self.state(), request.services)?;
         Box::pin(self.check_certificates(context, &specs)).await?;
         let mut warnings = warnings(&self.state(), &specs);
         warnings.extend(port_warnings(&self.state(), &specs, &self.handles.balancer_addresses));
+
         if !generated.is_empty() {
             // A refused file must leave no secrets behind.
             let state = completion::with_secrets(&self.state(), generated.clone());
             state.check_declarations(&specs, request.if_revision.map(Revision)).map_err(ApiError::from)?;
             Box::pin(self.generate_secrets(context, &generated)).await?;
         }
+
         self.unlabelled_clients.note_apply(request.request, &specs, request.if_revision.is_some());
-        let (request, if_revision) =
-            (convert::request_id(request.request), request.if_revision.map(Revision));
+        let id = convert::request_id(request.request);
+        let if_revision = request.if_revision.map(Revision);
         let command = Command::PutServices { services: specs, if_revision };
         let command = self.shorten_if_unchanged(context, &command).await.unwrap_or(command);
-        let reply = self.submit(context, request, command).await?;
+        let reply = self.submit(context, id, command).await?;
         Ok(v1::ApplyReply { warnings, ..FromRecord::from_record(&reply) })
     }
 

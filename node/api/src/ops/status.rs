@@ -148,6 +148,7 @@ impl Operations {
     pub(super) async fn live_status(&self, state: &State, stale: bool) -> LiveStatus {
         let raft = self.handles.raft.status();
         let leader = raft.leader.map(NodeId);
+
         let mut warnings = self.handles.warnings.to_vec();
         let dropped = self.handles.history.dropped();
         if dropped > 0 {
@@ -157,16 +158,19 @@ impl Operations {
         warnings
             .extend(state.cluster.as_ref().and_then(|c| super::heartbeat_load::warning(state, &c.timing)));
         let lacks = |key: &&SecretKey| key.counts && self.handles.keyring.get(key.id).is_none();
-        if let Some(key) = state.secret_keys.iter().find(lacks).filter(|_| state.is_in_raft(self.handles.me))
+        if let Some(key) = state.secret_keys.iter().find(lacks)
+            && state.is_in_raft(self.handles.me)
         {
             warnings.push(format!("{} does not have the secrets key {}", self.handles.name, key.id));
         }
+
         let stalled = self.handles.stalled.borrow().clone();
         let own_report = Some((self.handles.me, Arc::clone(&self.handles.report.borrow())));
         let autoscaler = self.handles.autoscaler.borrow().clone();
         let voters_alive = self.voters_alive(state, &raft).await;
         // The probe of the voters takes time, so the lease is read after it.
         let lease = self.local_lease(leader.is_some()).await;
+
         LiveStatus {
             autoscaler,
             supplied: Default::default(),

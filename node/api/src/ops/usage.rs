@@ -149,7 +149,7 @@ async fn measure(
         Ok(spec) => usage::measure(instance, &spec, metric, host).await,
         Err(reason) => Err(reason),
     };
-    let value_of = |wanted| value.as_ref().ok().copied().filter(|_| metric == wanted);
+    let value_of = |wanted| if metric == wanted { value.as_ref().ok().copied() } else { None };
     v1::InstanceUsage {
         slot: Some(muster_wire::slot_to_proto(&instance.slot)),
         generation: instance.generation.0,

@@ -127,11 +127,12 @@ impl<'a> View<'a> {
         let state = self.state;
         let live_status = self.live_status;
         let (services, next) = self.services(page);
-        let nodes = state.nodes.values().filter(|_| page.after.is_empty());
+        let is_first_page = page.after.is_empty();
         let cluster = state.cluster.as_ref();
         let voters = state.membership.voters();
         let alive = |voter: NodeId| live_status.voters_alive.contains(&voter);
-        let (problems, warnings) = if page.after.is_empty() { self.problems() } else { Default::default() };
+        let (problems, warnings) = if is_first_page { self.problems() } else { Default::default() };
+
         v1::ClusterStatus {
             id: cluster.map(|c| c.id.to_string()).unwrap_or_default(),
             name: cluster.map(|c| c.name.clone()).unwrap_or_default(),
@@ -142,7 +143,11 @@ impl<'a> View<'a> {
             voters_alive: count(voters.iter().filter(|v| alive(**v)).count()),
             margin: margin_over_fast_links(state, |voter| alive(voter) && self.can_commit(voter)),
             timing: cluster.map(|c| muster_wire::timing_to_proto(&c.timing)),
-            nodes: nodes.map(|node| self.node(node)).collect(),
+            nodes: if is_first_page {
+                state.nodes.values().map(|node| self.node(node)).collect()
+            } else {
+                Vec::new()
+            },
             services,
             next,
             answered_by: live_status.answered_by.clone(),
@@ -153,9 +158,9 @@ impl<'a> View<'a> {
             pause: self.pause(),
             leader_contact_ms: None,
             local_lease: self.local_lease().map(|lease| lease.to_string()).unwrap_or_default(),
-            volume_sets: if page.after.is_empty() { self.volume_sets() } else { Vec::new() },
-            volume_pools: if page.after.is_empty() { self.volume_pools() } else { Vec::new() },
-            ingress: page.after.is_empty().then(|| self.ingress_settings()),
+            volume_sets: if is_first_page { self.volume_sets() } else { Vec::new() },
+            volume_pools: if is_first_page { self.volume_pools() } else { Vec::new() },
+            ingress: is_first_page.then(|| self.ingress_settings()),
             sites: Vec::new(),
             unlisted_sites: 0,
         }

@@ -120,9 +120,11 @@ impl Operations {
             let revision = volumes.state.revision.0;
             return Ok(v1::ActReply { revision, message: unchanged, ..Default::default() });
         };
+
         let command = Command::Volume(VolumeCommand::Operator { service: volumes.service.clone(), command });
         let reply = self.act(context, id, command, done, unchanged).await?;
-        Ok(v1::ActReply { warnings: Vec::from_iter(warning.filter(|_| reply.changed)), ..reply })
+        let warnings = if reply.changed { Vec::from_iter(warning) } else { Vec::new() };
+        Ok(v1::ActReply { warnings, ..reply })
     }
 }
 
@@ -206,9 +208,13 @@ impl<'a> Volumes<'a> {
             previous.and_then(|it| it.restore).is_some_and(|restore| restore != Restore::Requested);
         let damage =
             is_damaged.then(|| format!("an unfinished restore may have damaged the file system of {id}"));
-        let warning = previous
-            .filter(|_| is_wanted)
-            .map(|it| format!("the previous snapshot on {} is deleted", self.state.name_of(it.node)));
+        let warning = match previous {
+            Some(previous) if is_wanted => {
+                Some(format!("the previous snapshot on {} is deleted", self.state.name_of(previous.node)))
+            }
+            _ => None,
+        };
+
         let (command, done) = if is_wanted {
             (OperatorCommand::Snapshot(volume), format!("a snapshot of volume {id} is being taken"))
         } else {

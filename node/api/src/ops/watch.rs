@@ -83,11 +83,13 @@ impl Watcher {
         // Older clients resume with a revision and no limit.
         if after_seq.is_some() || (follow && since_revision > 0 && limit.is_none()) {
             // A limit would leave a hole between the past events and the new ones.
-            return self.send_following(since_ms.unwrap_or(0), limit.filter(|_| !follow)).await;
+            let limit = if follow { None } else { limit };
+            return self.send_following(since_ms.unwrap_or(0), limit).await;
         }
         if follow && since_revision == 0 && since_ms.is_none() {
             return Ok(());
         }
+
         let services = self.services.clone();
         let nodes = self.nodes.clone();
         let limit = limit.unwrap_or(DEFAULT_LIMIT).min(MAX_LIMIT);

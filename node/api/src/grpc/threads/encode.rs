@@ -18,9 +18,11 @@ const FRAMES_AHEAD: usize = 2;
 
 /// Returns the same body, encoded off Raft's thread. tonic encodes only when the connection polls for the next frame.
 pub(super) fn encode_offloaded(mut body: Body) -> Body {
-    let Some(general) = elsewhere().filter(|_| !body.is_end_stream()) else {
+    let Some(general) = elsewhere() else { return body };
+    if body.is_end_stream() {
         return body;
-    };
+    }
+
     let (queue, frames) = mpsc::channel(FRAMES_AHEAD);
     let encoder = general.spawn(async move {
         while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {

@@ -18,6 +18,7 @@ pub(super) fn record(page: &Page, handles: &Handles, state: &State) {
     let desired =
         page.gauge("muster_autoscaling_desired", "Count that the latest sample calls for. Leader only.");
     let failing = page.gauge("muster_autoscaling_failing", "1 if the load cannot be measured. Leader only.");
+
     let status = handles.autoscaler.borrow().clone();
     for (name, service) in &state.services {
         let Some(scale) = &service.spec.scale else { continue };
@@ -27,9 +28,12 @@ pub(super) fn record(page: &Page, handles: &Handles, state: &State) {
         target.set_for(&labels, scale.target);
         paused.set_for(&labels, flag(service.is_scaling_paused));
         without_node.set_for(&labels, unplaced(state, service));
+
         let Some(latest) = status.latest.get(name) else { continue };
         failing.set_for(&labels, flag(latest.is_failing));
-        if let (Some(milli), Some(count)) = (latest.load_milli, latest.desired) {
+        if let Some(milli) = latest.load_milli
+            && let Some(count) = latest.desired
+        {
             load.set_for(&labels, float(milli) / 1000.0);
             desired.set_for(&labels, count);
         }

@@ -40,13 +40,18 @@ pub(super) fn of(state: &State, now: Timestamp) -> BackupState {
 /// When the schedule next writes a backup, at the earliest `now`. `None` without a schedule and during a disaster recovery.
 #[must_use]
 pub fn next_due(state: &State, now: Timestamp) -> Option<Timestamp> {
+    if state.is_held() {
+        return None;
+    }
+
     let backups = &state.backups;
-    let (schedule, _) = backups.schedule.as_ref().filter(|_| !state.is_held())?;
+    let (schedule, _) = backups.schedule.as_ref()?;
     let (last, delay) = match (&backups.last_failure, backups.last_scheduled) {
         (Some(failure), _) => (failure.time, FIRST_RETRY),
         (None, Some(last)) => (last, schedule.every),
         (None, None) => return Some(now),
     };
+
     let delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
     // A result from more than one delay in the future was stamped by a clock that has since been corrected.
     let is_from_wrong_clock = last.0 > now.0.saturating_add(delay_ms);

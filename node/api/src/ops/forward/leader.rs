@@ -126,11 +126,13 @@ impl Operations {
         if kind == (CallKind::Read { stale: true }) {
             return Ok(Routed::Local(self.state()));
         }
+
         let call = |node| async move {
             // The mark stays if the response is lost or abandoned.
             let was_marked = (kind == CallKind::Write).then(|| context.note.set_may_be_applied(true));
             let answer = send(node).await;
-            if let (Some(was_marked), Err(status)) = (was_marked, &answer)
+            if let Some(was_marked) = was_marked
+                && let Err(status) = &answer
                 && !outcome::may_be_applied(status)
             {
                 context.note.set_may_be_applied(was_marked);
@@ -141,6 +143,7 @@ impl Operations {
                 explain_unknown_method(status, &state.name_of(node), version)
             })
         };
+
         let until = clock::monotonic() + LEADER_WAIT.min(context.timeout);
         let mut turn = 0;
         loop {
@@ -162,6 +165,7 @@ impl Operations {
                 Attempt::Failed(error) => return Err(error),
                 Attempt::Again => turn += 1,
             }
+
             if clock::monotonic() >= until {
                 return Err(self.no_leader_error().await.into());
             }
@@ -238,8 +242,10 @@ where
     let mut answer = call(node).await;
     let named = answer.as_ref().err().and_then(leader_of).map(NodeId);
     if let Some(leader) = named.filter(|leader| *leader != node && *leader != me) {
-        (node, answer) = (leader, call(leader).await);
+        node = leader;
+        answer = call(leader).await;
     }
+
     match answer {
         Ok(response) => Attempt::Done(Routed::Forwarded(response)),
         Err(status) if is_not_leader(&status) => Attempt::Again,

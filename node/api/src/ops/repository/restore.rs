@@ -165,11 +165,15 @@ fn plan(
 ) -> Result<RestoreRequest, String> {
     // A rehearsal copy of a cluster has no repository, so it repeats a failed restore from the same source.
     let last = state.data_backups.restores.get(name).filter(|it| it.lacks_data && !it.source.is_foreign);
-    if let (Some(last), None, None) = (last, copy, &state.data_backups.repository) {
+    if let Some(last) = last
+        && copy.is_none()
+        && state.data_backups.repository.is_none()
+    {
         let source = last.source.clone();
         let to = start.to_ms.map(Timestamp);
         return Ok(RestoreRequest::Start { source, to, accept_loss: start.accept_loss, copy: None });
     }
+
     let (backups, location) = match (foreign, &state.data_backups.repository) {
         (Some(foreign), _) => (&foreign.backups, foreign.location.clone()),
         (None, Some(own)) => (&state.data_backups, own.location.clone()),
@@ -181,12 +185,14 @@ fn plan(
     };
     let to = start.to_ms.map(Timestamp);
     let lineage = backups.lineage_at(name, to)?;
+
     if copy.is_none() && !state.services.contains_key(name) {
         return Err("it was removed; restore a copy with --as NAME, or apply its file and restore with --to"
             .to_owned());
     }
     let copy = copy.map(|copy| state.spec_of_copy(&lineage.spec, copy)).transpose()?;
     copy.iter().try_for_each(|copy| foreign::check_secrets(state, copy))?;
+
     let source = RestoreSource {
         location,
         path: lineage.path.clone(),

@@ -133,9 +133,13 @@ pub(in crate::ops) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<Stri
     let routes = || specs.iter().flat_map(ServiceSpec::routes);
     let ordered = || routes().filter(|route| *route.certificate == CertificateSource::Acme);
     let mut warnings = Vec::new();
-    if let (Some(route), Err(why)) = (ordered().next(), state.check_orders()) {
+
+    if let Some(route) = ordered().next()
+        && let Err(why) = state.check_orders()
+    {
         warnings.push(format!("no certificate is ordered for {}: {why}", route.host));
     }
+
     let settings = &state.ingress.settings;
     if let Some(route) =
         ordered().find(|route| settings.dns_provider.is_none() && settings.uses_dns(route.host))
@@ -145,6 +149,7 @@ pub(in crate::ops) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<Stri
             route.service.name, route.host
         ));
     }
+
     // A private CA needs a root certificate of its own.
     if let Some(route) = ordered().find(|route| route.host.is_local() && state.ingress.settings.ca.is_none())
     {
@@ -154,7 +159,10 @@ pub(in crate::ops) fn warnings(state: &State, specs: &[ServiceSpec]) -> Vec<Stri
             route.service.name, route.host
         ));
     }
-    warnings.extend(routes().next().and_then(|_| no_ingress_node(state)));
+
+    if routes().next().is_some() {
+        warnings.extend(no_ingress_node(state));
+    }
     warnings.extend(port_conflicts(state, specs));
     warnings.extend(unprotected_paths(state, specs));
     warnings

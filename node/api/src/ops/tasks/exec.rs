@@ -59,20 +59,22 @@ impl Operations {
         let Some(Input::Order(order)) = first.and_then(|message| message.input) else {
             return Err(ApiError::Invalid("the first message does not contain the command".to_owned()).into());
         };
+
         context.summarize(&order);
         check_command(&order.command)?;
         let terminal = order.terminal.as_ref().map(terminal).transpose()?;
         let selector = TaskSelector::read(&order.service, order.index, &order.task)?;
         let input_stream = input_stream(input);
+
         if order.local_only {
-            let (Some(index), Some([task])) = (selector.index, selector.tasks.as_deref()) else {
-                return Err(
-                    ApiError::Invalid("the request does not name an instance and a task".to_owned()).into()
-                );
-            };
+            let incomplete =
+                || ApiError::Invalid("the request does not name an instance and a task".to_owned());
+            let Some(index) = selector.index else { return Err(incomplete().into()) };
+            let Some([task]) = selector.tasks.as_deref() else { return Err(incomplete().into()) };
             let id = TaskId { slot: SlotId { service: selector.service, index }, task: task.clone() };
             return self.exec_local(id, order, terminal, input_stream).await;
         }
+
         let state = self.find(context, &selector).await?;
         let slot = convert::slot_or_primary(&state, &order.service, order.index)?;
         let id = TaskId { task: only_task(&state, &selector)?, slot };
@@ -83,6 +85,7 @@ impl Operations {
         if node == self.handles.me {
             return self.exec_local(id, order, terminal, input_stream).await;
         }
+
         if !order.on_host && is_container(&state, &id, placement.generation) == Some(true) {
             check_enters_containers(&state, node)?;
         }

@@ -33,9 +33,11 @@ impl View<'_> {
         })?;
         let mut status = self.service(name, service);
         self.explain_missing(vec![&mut status]);
+
         let of_run = |run: &Run| {
             let mut shown = run_status(run, 0);
-            match job.current().filter(|_| shown.state() == RunState::Queued) {
+            let head_of_queue = if shown.state() == RunState::Queued { job.current() } else { None };
+            match head_of_queue {
                 Some(first) if first.id == run.id => shown.message.clone_from(&status.reason),
                 Some(first) => shown.message = format!("run {} has not finished", first.id),
                 None if shown.state() == RunState::Running && status.state() == ServiceState::Starting => {
@@ -49,6 +51,7 @@ impl View<'_> {
             Some(id) => job.runs().filter(|run| run.id == id).map(of_run).collect(),
             None => job.history.iter().map(entry).chain(job.queue.iter().map(|run| of_run(run))).collect(),
         };
+
         Ok(v1::GetJobReply {
             revision: self.state.revision.0,
             state: status.state,
@@ -99,7 +102,11 @@ impl View<'_> {
         let observed = &placement.observed;
         let is_held_up = !matches!(observed.state, InstanceState::Running | InstanceState::Stopping)
             && self.live_status.now.since(observed.since) >= UNPLACED_AFTER;
-        let message = observed.message.as_ref().filter(|_| is_held_up)?;
+        if !is_held_up {
+            return None;
+        }
+
+        let message = observed.message.as_ref()?;
         Some(format!("{name}/0 on {}: {message}", self.state.name_of(placement.node)))
     }
 
@@ -158,7 +165,7 @@ fn describe_failure(name: &ServiceName, run: &Run, end: &RunEnd) -> String {
 
 fn job_status(service: &Service, job: &Job) -> v1::JobStatus {
     let spec = service.spec.job.as_ref();
-    let schedule = spec.and_then(|spec| spec.schedule.as_ref()).filter(|_| service.wanted);
+    let schedule = if service.wanted { spec.and_then(|spec| spec.schedule.as_ref()) } else { None };
     let next = schedule.map(|schedule| next_tick::of(&service.spec.name, schedule, job.cursor)).transpose();
     let brief = |run: &Run| run_status(run, run.attempts.len().saturating_sub(1));
     v1::JobStatus {

@@ -114,9 +114,10 @@ impl View<'_> {
 
     /// The links from a node's guard to each address of the other voters that have several.
     pub(super) fn links(&self, node: &Node) -> Vec<v1::LinkStatus> {
-        let down = self.report_of(node).down_links.as_ref().filter(|_| node.session.is_some());
+        let down = if node.session.is_some() { self.report_of(node).down_links.as_ref() } else { None };
         let voters = self.state.membership.voters();
         let voters = voters.iter().filter(|id| **id != node.id).filter_map(|id| self.state.nodes.get(id));
+
         let mut links = Vec::new();
         for voter in voters.filter(|voter| voter.description.addresses.len() > 1) {
             links.extend(voter.socket_addresses().into_iter().map(|address| {

@@ -33,7 +33,8 @@ impl View<'_> {
 
     /// The duration so far of a node's suspension, which is known only for the responding host.
     pub(super) fn suspended_ms(&self, node: NodeId) -> Option<u64> {
-        self.live_status.lease.as_ref()?.suspensions.current_ms.filter(|_| self.local_node() == Some(node))
+        let current_ms = self.live_status.lease.as_ref()?.suspensions.current_ms?;
+        if self.local_node() == Some(node) { Some(current_ms) } else { None }
     }
 
     pub(super) fn bound_task(&self, spec: &ServiceSpec, node: NodeId) -> BoundTask {
@@ -58,9 +59,12 @@ impl View<'_> {
 
     /// On an isolated host the lease stays valid for a while, but its last renewal is about as old as the last contact with a leader.
     fn is_renewed(&self, lease: &LeaseStatus) -> bool {
-        let contact = self.live_status.leader_contact.filter(|_| self.live_status.leader.is_none());
-        let session = lease.session.and_then(|id| self.state.sessions.get(&id));
-        let (Some(contact), Some(session)) = (contact, session) else { return true };
+        if self.live_status.leader.is_some() {
+            return true;
+        }
+        let Some(contact) = self.live_status.leader_contact else { return true };
+        let Some(session) = lease.session.and_then(|id| self.state.sessions.get(&id)) else { return true };
+
         let age_ms = u64::from(session.current_terms().timing.ttl_ms).saturating_sub(lease.remaining_ms);
         Duration::from_millis(age_ms) * 2 < contact
     }

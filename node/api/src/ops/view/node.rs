@@ -108,7 +108,11 @@ impl View<'_> {
     fn reboot_wait(&self, node: &Node) -> Option<v1::RebootWait> {
         let state = self.state;
         let now = self.live_status.now;
-        let request = node.reboot.filter(|_| state.reboot_stage(node, now) == Some(RebootStage::Waiting))?;
+        let request = node.reboot?;
+        if state.reboot_stage(node, now) != Some(RebootStage::Waiting) {
+            return None;
+        }
+
         let obstacles = self.reboot_obstacles.get_or_init(|| state.reboot_obstacles(now));
         Some(v1::RebootWait {
             since_ms: request.since.0,

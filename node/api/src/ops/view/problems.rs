@@ -165,7 +165,11 @@ impl View<'_> {
 
     /// Returns the leader's finding that a node does not follow the log, unless the node reports a cause itself.
     fn stalled_log(&self, node: &Node) -> Option<Problem> {
-        let session = self.state.session_of(node.id).filter(|_| !self.report_of(node).stops_the_log())?;
+        let session = self.state.session_of(node.id)?;
+        if self.report_of(node).stops_the_log() {
+            return None;
+        }
+
         let message = if session.agent_not_replicating {
             format!(
                 "{} has not followed the log for {}: no new instances are placed on it; check its addresses, firewall and disk",

@@ -16,10 +16,12 @@ impl View<'_> {
         if wait.is_none() && !matches!(service.progress.halt, Some(Halt::Reverted(_))) {
             return;
         }
+
         let run =
             self.state.latest_release_run(name).filter(|run| wait.is_none_or(|wait| run.id >= wait.since));
-        let end = run.and_then(|run| run.end.as_ref()).filter(|_| service.progress.halt.is_some());
-        let failed = end.is_some_and(|end| end.result.outcome != RunOutcome::Succeeded);
+        let end = run.and_then(|run| run.end.as_ref());
+        let failed = service.progress.halt.is_some()
+            && end.is_some_and(|end| end.result.outcome != RunOutcome::Succeeded);
         status.release = (failed || wait.is_some()).then(|| v1::ReleaseStatus {
             awaited: wait.iter().flat_map(|wait| &wait.services).map(ToString::to_string).collect(),
             awaited_updates: wait.iter().flat_map(|wait| &wait.updates).map(ToString::to_string).collect(),
@@ -27,8 +29,12 @@ impl View<'_> {
             run: run.map(|run| run.id.0),
             failed,
         });
+
         let is_waiting = service.wanted && !service.is_paused() && service.job.is_none();
-        let Some(mut message) = service.describe_release_wait().filter(|_| is_waiting) else { return };
+        if !is_waiting {
+            return;
+        }
+        let Some(mut message) = service.describe_release_wait() else { return };
         let is_unstarted = service.awaits_own_release() && wait.is_some_and(|wait| wait.run.is_none());
         if is_unstarted && let Some(obstacle) = self.state.release_obstacle(name) {
             message.push_str(&format!(", which cannot start yet, because {obstacle}"));

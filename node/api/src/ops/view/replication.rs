@@ -83,7 +83,7 @@ impl<'a> View<'a> {
         let assessment = self.assess(service)?;
         let set = assessment.set;
         let outage = self.primary_outage(&service.spec, &assessment);
-        let primary = set.primary().map(|primary| primary.member).filter(|_| outage.is_none());
+        let primary = if outage.is_none() { set.primary().map(|primary| primary.member) } else { None };
         let is_serving = outage.is_none() && assessment.open_primary().is_some();
         let is_stopping = set.primary().is_some_and(|primary| primary.is_stopping);
         let node_of = |id: Option<MemberId>| self.optional_name(id.and_then(|id| set.members.get(&id)?.node));
@@ -91,6 +91,7 @@ impl<'a> View<'a> {
             Phase::Serving(primary) => primary.switchover.map(|(to, _)| to),
             Phase::Electing(election) => election.requested,
         };
+
         let staying =
             |id: &MemberId| set.members.get(id).is_some_and(|m| !m.is_retiring) || set.is_in_quorum(*id);
         let addresses = self.state.member_addresses(set);
@@ -100,12 +101,19 @@ impl<'a> View<'a> {
             .map(|(_, host)| host.clone());
         let replica = |(id, member)| self.replica(&service.spec, &assessment, primary, id, member);
         let strings = connection::Strings::new(self.state, &service.spec, hosts);
-        let failback = self.state.pending_failback(&service.spec.name, set, &assessment.context);
-        let (failback_to, failback_at_ms, failback_obstacle) = match failback.filter(|_| is_serving) {
+
+        let failback = if is_serving {
+            self.state.pending_failback(&service.spec.name, set, &assessment.context)
+        } else {
+            None
+        };
+        let (failback_to, failback_at_ms, failback_obstacle) = match failback {
             Some(PendingFailback::Due(to, at)) => (node_of(Some(to)), at.0, String::new()),
             Some(PendingFailback::Blocked(obstacle)) => (String::new(), 0, obstacle),
             None => Default::default(),
         };
+        let failover_obstacle = if is_serving { assessment.failover_obstacle() } else { None };
+
         let mut status = v1::ReplicationStatus {
             state: match primary {
                 Some(_) if is_serving => ReplicationState::Serving,
@@ -113,14 +121,14 @@ impl<'a> View<'a> {
                 Some(_) | None => ReplicationState::Electing,
             }
             .to_string(),
-            primary: node_of(primary.filter(|_| !is_stopping)),
+            primary: node_of(if is_stopping { None } else { primary }),
             timeline: set.timeline,
             confirmed_by: assessment.confirmed_by(),
             declared_confirmed_by: assessment.context.policy.confirmed_by(),
             failover_paused: set.is_paused,
             awaits_adoption: set.awaits_adoption(&assessment.context),
             can_fail_over: is_serving && assessment.can_fail_over(),
-            failover_obstacle: assessment.failover_obstacle().filter(|_| is_serving).unwrap_or_default(),
+            failover_obstacle: failover_obstacle.unwrap_or_default(),
             obstacle: outage.or_else(|| assessment.obstacle()).unwrap_or_default(),
             connection_string: strings.direct,
             published_connection_string: strings.published,
@@ -156,15 +164,19 @@ impl<'a> View<'a> {
             status.failover_readiness = FailoverReadiness::NotReady.to_string();
             return;
         }
+
         let failed = self.state.failed_replica_probes(&spec.name, set);
         for (id, replica) in set.members.keys().zip(&mut status.instances) {
             let is_fault = |probe: &&FailedProbe| probe.member == *id && probe.unfit.is_none();
-            if let Some(probe) = failed.iter().find(is_fault).filter(|_| replica.problem.is_empty()) {
+            if replica.problem.is_empty()
+                && let Some(probe) = failed.iter().find(is_fault)
+            {
                 replica.problem.clone_from(&probe.text);
             }
         }
         status.failed_probes = assessment.failed_probes().map(str::to_owned).collect();
         status.unknown_probes = self.state.unknown_replica_probes(&spec.name, set);
+
         let is_tested = status.unknown_probes.is_empty()
             && assessment.confirming() > 0
             && self.state.has_features(features::LEVEL_15_PROBES);
@@ -191,9 +203,10 @@ impl<'a> View<'a> {
         let set = assessment.set;
         let context = &assessment.context;
         let has_stopped = set.is_primary(id) && primary.is_none();
-        let report = assessment.report(id).filter(|_| !has_stopped);
+        let report = if has_stopped { None } else { assessment.report(id) };
         let is_placed = context.hosts.get(&id).is_some_and(|host| host.placement.is_some());
         let is_first_start = is_placed && member.report.run == 0;
+
         let is_postgres = spec.replicated_task().is_some_and(|task| task.driver.as_postgres().is_some());
         let position = |Position { timeline, offset }| v1::ReplicaLogPosition {
             timeline,
@@ -201,16 +214,22 @@ impl<'a> View<'a> {
             lsn: if is_postgres { lsn(offset) } else { String::new() },
         };
         let is_verified = set.is_verified(context, id);
-        let unrecorded = member.report.position.filter(|_| !is_verified).map(|at| {
+        let unverified_position = if is_verified { None } else { member.report.position };
+        let unrecorded = unverified_position.map(|at| {
             let timeline = at.timeline;
             format!("its log ends on timeline {timeline}, which Muster did not start, so it does not count in elections")
         });
+
         let delay = member.read_only.unwrap_or_default();
         let now = self.live_status.now;
-        let delayed_since = report
-            .and_then(|report| report.delayed_since)
-            .filter(|_| set.is_delayed(id) && !assessment.is_stale(id));
+        let delayed_since = match report {
+            Some(report) if set.is_delayed(id) && !assessment.is_stale(id) => report.delayed_since,
+            _ => None,
+        };
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let is_lag_known =
+            primary.is_some_and(|primary| !assessment.is_stale(primary)) && assessment.is_streaming(id);
+
         // The standby's own report is not enough: it can arrive before the primary's, or refer to the previous primary.
         let unconfirmed = if set.is_delayed(id) { ReplicaState::Replaying } else { ReplicaState::Connecting };
         let state = match report.map(|report| report.activity) {
@@ -219,6 +238,7 @@ impl<'a> View<'a> {
             None if is_first_start => ReplicaState::Starting,
             None => ReplicaState::Down,
         };
+
         v1::ReplicaStatus {
             instance: format!("{}/{id}", spec.name),
             node: self.optional_name(member.node),
@@ -230,9 +250,7 @@ impl<'a> View<'a> {
             .to_string(),
             state: state.to_string(),
             position: member.report.position.filter(|at| is_verified && at.has_offset()).map(position),
-            lag: set.lag(context, id).filter(|_| {
-                primary.is_some_and(|primary| !assessment.is_stale(primary)) && assessment.is_streaming(id)
-            }),
+            lag: if is_lag_known { set.lag(context, id) } else { None },
             lag_seconds: recovery_point::lag_seconds(assessment, id),
             promotion_loss: report
                 .and_then(|_| recovery_point::promotion_loss(set, id, now))

@@ -107,12 +107,12 @@ impl View<'_> {
 
     /// A promotable service runs only while it has a primary that can commit.
     fn consider_primary(&self, name: &ServiceName, status: &mut v1::ServiceStatus) {
-        let (Some(replication), Some(set)) = (&status.replication, self.state.replica_sets.get(name)) else {
-            return;
-        };
+        let Some(replication) = &status.replication else { return };
+        let Some(set) = self.state.replica_sets.get(name) else { return };
         if status.state() == ServiceState::Crashing {
             return;
         }
+
         if replication.state() != ReplicationState::Serving {
             let is_first = set.forks.len() <= usize::from(set.primary().is_some());
             let is_starting = (is_first || replication.state() == ReplicationState::Opening)
@@ -122,8 +122,8 @@ impl View<'_> {
         } else if replication.commits_blocked {
             status.state = ServiceState::Degraded.to_string();
             "commits are blocked: too few standbys replicate from the primary".clone_into(&mut status.reason);
-        } else if let Some(reason) =
-            self.missing_read_only_standby(name).filter(|_| status.state() != ServiceState::Running)
+        } else if status.state() != ServiceState::Running
+            && let Some(reason) = self.missing_read_only_standby(name)
         {
             status.reason = reason;
         }
@@ -278,8 +278,9 @@ impl View<'_> {
         if !slot.placements.is_empty() {
             return slot.placements.iter().map(of).collect();
         }
+
         let failure = slot.failures.last();
-        let own = self.state.node_with_data(id).filter(|_| service.spec.pinned);
+        let own = if service.spec.pinned { self.state.node_with_data(id) } else { None };
         vec![v1::InstanceStatus {
             id: id.to_string(),
             state: if failure.is_some() { ShownState::Failed } else { ShownState::Stopped }.to_string(),
@@ -385,8 +386,10 @@ fn was_refused(slot: &Slot) -> bool {
 /// The placement that represents a slot in the counts. Until a replacement that was started first is healthy, that is its
 /// predecessor, which still serves the clients.
 fn counted<'a>(service: &Service, slot: &'a Slot) -> Option<&'a Placement> {
-    let serving = slot.placements.iter().rfind(|p| p.is_running());
-    serving.filter(|_| service.spec.overlaps_versions()).or(slot.current())
+    match slot.placements.iter().rfind(|p| p.is_running()) {
+        Some(serving) if service.spec.overlaps_versions() => Some(serving),
+        _ => slot.current(),
+    }
 }
 
 /// The time at which an instance began to drain its connections, if its tasks have not been signalled yet.

@@ -109,7 +109,8 @@ impl View<'_> {
     }
 
     fn copy_report<'c>(&self, copy: &'c VolumeCopy) -> Option<&'c CopyReport> {
-        self.state.fresh_report(copy).filter(|_| self.is_reporting(copy.id.node))
+        let report = self.state.fresh_report(copy)?;
+        if self.is_reporting(copy.id.node) { Some(report) } else { None }
     }
 
     fn volume_progress(&self, set: &VolumeSet, is_verification: bool) -> Option<v1::VolumeProgressStatus> {
@@ -181,6 +182,7 @@ impl View<'_> {
             Some(_) => CopyRole::Secondary,
             None => CopyRole::Undetermined,
         };
+
         let is_unexplained = matches!(state, CopyState::Failed | CopyState::Undetermined);
         let error = report.and_then(|report| {
             report.error.as_deref().or(is_unexplained.then(|| why_incomplete(&report.seen)))
@@ -189,12 +191,13 @@ impl View<'_> {
             let (kind, cause) = self.state.failed_copy_probe(service, node)?;
             Some(format!("the {kind} probe has failed: {cause}"))
         });
+
         v1::VolumeCopyStatus {
             node: self.state.name_of(node),
             role: role.to_string(),
             connected: report.is_some_and(|report| report.seen.link == Link::Connected),
             stale_since_ms: copy.stale_since.map(|since| since.0),
-            progress: self.volume_progress(set, false).filter(|_| state == CopyState::Copying),
+            progress: if state == CopyState::Copying { self.volume_progress(set, false) } else { None },
             error: error.unwrap_or_default(),
             suspended: report.is_some_and(|report| report.seen.is_suspended),
             forced: set.forced == Some(node),

@@ -96,11 +96,16 @@ impl View<'_> {
     fn zone_without_quorum(&self, voting: &v1::VotingStatus) -> Option<v1::Problem> {
         let state = self.state;
         let by_design = redundancy(state, |_| true).majority_zones;
-        let zone = by_design.first().filter(|_| voting.voters.len() > 1 && voting.settled)?;
+        let zone = by_design.first()?;
+        if voting.voters.len() <= 1 || !voting.settled {
+            return None;
+        }
+
         let zone_of = |id: NodeId| self.labels.get(&id)?.get("zone");
         if state.nodes.values().filter_map(|node| zone_of(node.id)).all(|other| other == zone) {
             return None;
         }
+
         let eligible = state.nodes.values().filter(|node| state.is_eligible_voter(node));
         let zones: BTreeSet<_> = eligible.filter_map(|node| zone_of(node.id)).collect();
         let remedy = match state.voting.count {
@@ -110,6 +115,7 @@ impl View<'_> {
         };
         let message =
             format!("zone {zone} holds so many voters that its loss would lose the quorum; {remedy}");
+
         let is_needed = state.replica_sets.iter().any(|(name, set)| {
             state.services.get(name).is_some_and(|it| it.wanted) && !copies_by_zone(state, set).is_empty()
         });

@@ -38,14 +38,17 @@ impl Strings {
         let timing = state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing);
         let timeouts = Timeouts::of(timing);
         let hosts = BTreeSet::from_iter(hosts);
+
         // PostgreSQL does not understand the PROXY protocol.
         let published = spec
             .named_ports
             .iter()
             .filter(|port| port.port == postgres.port && port.served_by == ServedBy::Primary)
-            .find_map(|port| port.publish.filter(|_| !port.proxy_protocol));
+            .filter(|port| !port.proxy_protocol)
+            .find_map(|port| port.publish);
         let vip = BTreeSet::from_iter(primary_vip(spec));
         let loopback = BTreeSet::from([Ipv4Addr::LOCALHOST.to_string()]);
+
         Self {
             published: published.map(|port| timeouts.libpq(&hosts, port)).unwrap_or_default(),
             direct: timeouts.libpq(&hosts, postgres.port),

@@ -23,7 +23,10 @@ pub(super) fn lag_seconds(assessment: &Assessment<'_>, id: MemberId) -> Option<u
     let member = assessment.set.members.get(&id)?;
     // The primary remembers the position of a standby that has since lost its data.
     let has_copy = member.read_only.is_some() && member.report.data == Data::Present;
-    lags(assessment)?.get(&id).copied().filter(|_| has_copy)
+    if !has_copy {
+        return None;
+    }
+    lags(assessment)?.get(&id).copied()
 }
 
 /// One problem for each standby that misses the `rpo`.
@@ -31,9 +34,12 @@ pub(super) fn problems(state: &State, spec: &ServiceSpec, assessment: &Assessmen
     let set = assessment.set;
     let context = &assessment.context;
     let name = &spec.name;
-    let (Some(rpo), Some(primary), Some(_)) = (spec.rpo, set.primary(), lags(assessment)) else {
+    let Some(rpo) = spec.rpo else { return Vec::new() };
+    let Some(primary) = set.primary() else { return Vec::new() };
+    if lags(assessment).is_none() {
         return Vec::new();
-    };
+    }
+
     let standbys =
         set.members.iter().filter(|(_, member)| member.read_only.is_some_and(|delay| delay.is_zero()));
     let found = standbys.filter_map(|(id, member)| {
@@ -63,19 +69,20 @@ pub(super) fn problems(state: &State, spec: &ServiceSpec, assessment: &Assessmen
 
 /// Describes the writes that the promotion of a read-only standby would lose; `None` for any other member, or before its response.
 pub(in crate::ops) fn promotion_loss(set: &ReplicaSet, id: MemberId, now: Timestamp) -> Option<String> {
-    let (Phase::Electing(election), report) = (&set.phase, &set.members.get(&id)?.report) else {
-        return None;
-    };
+    let Phase::Electing(election) = &set.phase else { return None };
+    let report = &set.members.get(&id)?.report;
     let has_responded = report.activity == Activity::Detached && report.timeline == set.timeline;
     if !has_responded || !set.is_read_only(id) || set.is_delayed(id) {
         return None;
     }
+
     let Some(commit) = report.last_commit else {
         return Some(
             "an unknown period of writes is lost: the standby has replayed no transaction since it started"
                 .to_owned(),
         );
     };
+
     let until = |end: Timestamp| end.since(commit).as_millis().div_ceil(1000);
     let last = format!("the standby's last transaction committed at {}", UtcTime(commit.0));
     // An election begins after the primary has ended (P3), except that of a restored set.

@@ -32,10 +32,11 @@ pub(super) fn problems(name: &ServiceName, assessment: &Assessment<'_>) -> Vec<v
         let remedy = "create each again, and give its consumer a new snapshot of the data";
         problem(kind::SLOT_LOST, format!("service {name} lost {slots} when its primary changed; {remedy}"))
     });
+
     // A standby that reconnects for a moment must not hide the problem.
     let is_standby = |id: &MemberId| !set.is_primary(*id) && set.live_report(context, *id).is_some();
     let standbys: Vec<_> = set.active_quorum().members.iter().copied().filter(is_standby).collect();
-    let local = listed(set.local_slots()).filter(|_| !standbys.is_empty());
+    let local = if standbys.is_empty() { None } else { listed(set.local_slots()) };
     let local = local
         .map(|slots| format!("service {name} would lose {slots} in a failover or switchover: {LOCAL_CAUSE}"));
     let missing = standbys.iter().filter_map(|id| {
@@ -43,6 +44,7 @@ pub(super) fn problems(name: &ServiceName, assessment: &Assessment<'_>) -> Vec<v
         let standby = context.name(*id);
         Some(format!("service {name} would lose {slots} if {standby} were promoted: {MISSING_CAUSE}"))
     });
+
     let unprotected: Vec<_> = local.into_iter().chain(missing).collect();
     let unprotected =
         (!unprotected.is_empty()).then(|| problem(kind::SLOT_UNPROTECTED, unprotected.join("; ")));

@@ -1,6 +1,7 @@
 //! Builds the status of a major upgrade.
 
 use muster_core::problem::replication::Assessment;
+use muster_core::promotion::MemberId;
 use muster_core::promotion::upgrade::{Installation, Stage, UpgradeResult};
 use muster_proto::v1;
 
@@ -21,17 +22,22 @@ pub(super) fn status(assessment: &Assessment<'_>, is_serving: bool) -> Option<v1
     let primary = assessment.open_primary().filter(|id| is_serving && !assessment.is_stale(*id));
     let is_watched =
         upgrade.stage == Stage::Upgraded && primary.is_some_and(|id| result(id) != UpgradeResult::Running);
+
     let deleting = context
         .hosts
         .iter()
         .filter(|(id, _)| upgrade.stage == Stage::Finished && result(**id) != UpgradeResult::Done);
-    let undeleted = context.hosts.keys().filter(|_| upgrade.stage == Stage::Finished).find_map(|id| {
+    let failed_deletion = |id: &MemberId| {
         let report =
             set.upgrade_report(context, *id).filter(|report| report.result == UpgradeResult::Failed)?;
         Some(format!("{}: {}", context.name(*id), report.text))
-    });
-    let converting = set.primary().filter(|_| upgrade.stage == Stage::Converting);
+    };
+    let undeleted =
+        if upgrade.stage == Stage::Finished { context.hosts.keys().find_map(failed_deletion) } else { None };
+
+    let converting = if upgrade.stage == Stage::Converting { set.primary() } else { None };
     let step = converting.and_then(|primary| set.upgrade_report(context, primary.member));
+
     Some(v1::UpgradeStatus {
         progress: step.map(|report| report.text.clone()).unwrap_or_default(),
         state: upgrade.stage.as_str().to_owned(),

@@ -168,12 +168,14 @@ fn problem(kind: &str, mut group: Group<'_>) -> Option<v1::Problem> {
         _ if certificate.fallback => "comes from an earlier configuration".to_owned(),
         _ => "was not renewed".to_owned(),
     };
+
     let named: Vec<&str> = others.iter().take(MAX_NAMED_HOSTS).map(|(host, _)| host.as_str()).collect();
     let also = match others.len() - named.len() {
         0 if named.is_empty() => String::new(),
         0 => format!(" (also for {})", named.join(", ")),
         more => format!(" (also for {} and {more} more)", named.join(", ")),
     };
+
     let cause = match &certificate.failure {
         _ if !certificate.error.is_empty() => format!(": {}", certificate.error),
         Some(failure) => format!(
@@ -183,7 +185,8 @@ fn problem(kind: &str, mut group: Group<'_>) -> Option<v1::Problem> {
         None if certificate.secret.is_empty() => String::new(),
         None => format!("; replace it with 'musterctl secret set {} --from-file FILE'", certificate.secret),
     };
-    let service = group.services.first().filter(|_| group.services.len() == 1);
+
+    let service = if group.services.len() == 1 { group.services.first() } else { None };
     Some(v1::Problem {
         service: service.map(ToString::to_string).unwrap_or_default(),
         ..cluster_problem(kind, format!("the certificate for {host} {fault}{also}{cause}"))

@@ -104,10 +104,14 @@ impl Authorizer {
         let peer = caller.principal.node().map(|node| state.name_of(node));
         let name = peer.as_ref().map_or_else(|| caller.principal.to_string(), |peer| format!("node {peer}"));
         let name = caller.principal.with_token_id(name);
-        let via = peer.filter(|_| is_passed_on).unwrap_or_else(|| own.clone());
+
+        let via = match peer {
+            Some(peer) if is_passed_on => peer,
+            _ => own.clone(),
+        };
         let actor = Actor { name, role: caller.principal.role(), from: caller.from(), via: own };
-        let speaker = caller.principal.node().filter(|_| is_passed_on);
-        let is_vouched_for = speaker.is_some_and(|node| may_be_member(&state, node));
+        let is_vouched_for =
+            is_passed_on && caller.principal.node().is_some_and(|node| may_be_member(&state, node));
         CallNote::new(actor, via, is_vouched_for)
     }
 

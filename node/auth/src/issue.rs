@@ -49,9 +49,11 @@ pub struct Issued {
 /// # Errors
 /// When a certificate of the state can't be read.
 pub fn trust_of(state: &State) -> Result<Option<Trust>, CertificateError> {
-    let Some(cluster) = state.cluster.as_ref().filter(|_| !state.authorities.is_empty()) else {
+    let Some(cluster) = &state.cluster else { return Ok(None) };
+    if state.authorities.is_empty() {
         return Ok(None);
-    };
+    }
+
     let authorities = state.authorities.iter().map(|a| Certificate::from_der(&a.certificate));
     Ok(Some(Trust::new(cluster.id, authorities.collect::<Result<_, _>>()?)))
 }
@@ -64,7 +66,9 @@ pub fn trust_of(state: &State) -> Result<Option<Trust>, CertificateError> {
 pub fn ca_chain(state: &State) -> Result<Vec<Certificate>, CertificateError> {
     // Once the old CA is gone, no peer needs the cross-signed certificate.
     let rotating = state.authorities.len() > 1;
-    let introduction = state.signing_authority().and_then(|a| a.introduction.as_ref()).filter(|_| rotating);
+    let introduction =
+        if rotating { state.signing_authority().and_then(|a| a.introduction.as_ref()) } else { None };
+
     let all = state.authorities.iter().map(|authority| &authority.certificate);
     introduction.into_iter().chain(all).map(|der| Certificate::from_der(der)).collect()
 }

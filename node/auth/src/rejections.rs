@@ -76,7 +76,8 @@ impl Rejections {
         let streaks = &mut self.0.lock().unwrap_or_else(PoisonError::into_inner).streaks;
         if streaks.len() < MAX_PEERS || streaks.contains_key(&(peer, cause)) {
             let streak = streaks.entry((peer, cause)).or_insert(Streak { first: now, last: now, count: 0 });
-            (streak.last, streak.count) = (now, streak.count.saturating_add(1));
+            streak.last = now;
+            streak.count = streak.count.saturating_add(1);
         }
     }
 

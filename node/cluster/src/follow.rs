@@ -132,9 +132,13 @@ impl Follower {
         if let Some(node) = state.node_named(&view.node).filter(|node| node.id != self.me) {
             self.address_book.found(node.id, &[address.to_owned()]);
         }
-        let others = view.members.iter().filter(|member| member.id != self.me.0 && member.name != view.node);
-        for member in others.filter(|_| view.membership_id > state.membership.id.0) {
-            self.address_book.found(NodeId(member.id), &member.addresses);
+
+        if view.membership_id > state.membership.id.0 {
+            let others =
+                view.members.iter().filter(|member| member.id != self.me.0 && member.name != view.node);
+            for member in others {
+                self.address_book.found(NodeId(member.id), &member.addresses);
+            }
         }
     }
 

@@ -52,7 +52,8 @@ impl LeaderView {
     /// The leader; none on a node outside Raft.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
-        self.raft.leader().map(NodeId).filter(|_| self.is_raft_member())
+        let leader = NodeId(self.raft.leader()?);
+        if self.is_raft_member() { Some(leader) } else { None }
     }
 
     /// The target of attempt number `turn` (from 0) of a call to the leader: the leader if it is known, or `None` while an

@@ -113,14 +113,16 @@ impl Snapshots {
                 Err(error) => return Err(error),
             }
         }
+
         let reaches_the_log = usable.as_ref().and_then(|file| file.position()) >= log_begins_after;
-        if let (false, Some(log_begins_after)) = (reaches_the_log, log_begins_after) {
+        if !reaches_the_log && let Some(log_begins_after) = log_begins_after {
             let damage = match damaged.first() {
                 Some((path, detail)) => format!("the snapshot {} is damaged ({detail})", path.display()),
                 None => format!("the newest snapshot is missing from {}", self.directory.display()),
             };
             return Err(SnapshotError::Lost { damage, log_begins_after });
         }
+
         for (path, detail) in damaged {
             tracing::error!(
                 path = %path.display(),

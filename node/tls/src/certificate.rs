@@ -99,8 +99,12 @@ impl Certificate {
         let parsed = webpki::EndEntityCert::try_from(&self.der)?;
         let mut names = parsed.valid_uri_names();
         let name: Option<(ClusterId, Subject)> = names.next().and_then(Subject::from_uri);
+        let (cluster, subject) = name.ok_or(CertificateError::Nameless)?;
         // A certificate with two names would have two holders.
-        let (cluster, subject) = name.filter(|_| names.next().is_none()).ok_or(CertificateError::Nameless)?;
+        if names.next().is_some() {
+            return Err(CertificateError::Nameless);
+        }
+
         let certificate = self.serial.map(CertificateId).ok_or(CertificateError::Nameless)?;
         Ok(Identity { cluster, subject, certificate, begins: self.begins, ends: self.ends })
     }

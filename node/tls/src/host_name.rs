@@ -27,7 +27,8 @@ impl HostName {
     #[must_use]
     pub fn of_address(address: &str) -> Option<Self> {
         match address.parse::<SocketAddr>() {
-            Ok(address) => Some(Self(Kind::Ip(address.ip()))).filter(|_| !address.ip().is_unspecified()),
+            Ok(address) if address.ip().is_unspecified() => None,
+            Ok(address) => Some(Self(Kind::Ip(address.ip()))),
             Err(_) => Self::dns(address.rsplit_once(':')?.0),
         }
     }

@@ -22,7 +22,11 @@ impl Pin {
     #[must_use]
     pub fn parse(digits: &str) -> Option<Self> {
         let is_hex = digits.len() == 2 * BYTES && digits.bytes().all(|b| b.is_ascii_hexdigit());
-        let value = u128::from_str_radix(digits, 16).ok().filter(|_| is_hex)?;
+        if !is_hex {
+            return None;
+        }
+
+        let value = u128::from_str_radix(digits, 16).ok()?;
         Some(Self(value.to_be_bytes()))
     }
 }

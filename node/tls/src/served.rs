@@ -243,7 +243,9 @@ pub fn self_signed(
     let mut parameters = parameters(hosts)?;
     parameters.distinguished_name.push(DnType::CommonName, "Muster self-signed certificate");
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    (parameters.not_before, parameters.not_after) = (date(not_before)?, date(not_before.plus(life))?);
+    parameters.not_before = date(not_before)?;
+    parameters.not_after = date(not_before.plus(life))?;
+
     let certificate = parameters.self_signed(&key.0).map_err(CertificateError::not_made)?;
     let text = pem_of(CERTIFICATE, certificate.der()) + &key.to_pem();
     Bundle::parse(text.as_bytes()).map_err(CertificateError::not_made)

@@ -37,16 +37,20 @@ impl KnownHosts {
     pub fn add(&mut self, state: &State) {
         let nodes = state.nodes.values();
         self.hosts.extend(nodes.map(|node| (node.name.clone(), node.description.addresses.clone())));
+
         let names = |ids: &BTreeSet<NodeId>| {
             ids.iter().filter_map(|id| state.nodes.get(id)).map(|node| node.name.clone()).collect()
         };
         let mut sets: Vec<BTreeSet<NodeName>> = state.membership.configs.iter().map(names).collect();
-        if let Some(restore) = state.restore.as_ref().filter(|_| state.is_held()) {
+        if let Some(restore) = &state.restore
+            && state.is_held()
+        {
             for name in restore.unknown_hosts() {
                 self.hosts.entry(name.clone()).or_insert_with(|| restore.hosts[name].addresses.clone());
             }
             sets.extend(restore.old_voters.iter().cloned());
         }
+
         for set in sets {
             if !set.is_empty() && !self.voters.contains(&set) {
                 self.voters.push(set);
@@ -101,8 +105,8 @@ pub fn replay(directory: &Path, key: Arc<SealingKey>) -> Result<Option<Replayed>
 
 fn finish(state: State, last: Option<Position>, mut known: KnownHosts) -> Option<Replayed> {
     known.add(&state);
-    let last = last.filter(|_| state.cluster.is_some())?;
-    Some(Replayed { state, last, known })
+    let last = last?;
+    if state.cluster.is_some() { Some(Replayed { state, last, known }) } else { None }
 }
 
 fn unusable(error: impl std::fmt::Display) -> StartError {

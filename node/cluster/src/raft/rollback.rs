@@ -94,8 +94,10 @@ impl Rollback {
 
     /// Records the progress of all members. Only a leader calls it, and a leader has nothing to recover.
     pub(super) fn note_progress(&self, metrics: &RaftMetrics<TypeConfig>) {
-        let (Some(members), mut inner) = (&metrics.replication, self.lock()) else { return };
+        let mut inner = self.lock();
+        let Some(members) = &metrics.replication else { return };
         inner.recovery = None;
+
         // An entry that is not committed may be removed from a member's log again.
         let committed = log_position(metrics.local_committed.as_ref());
         for (node, matched) in members.iter().filter(|(_, matched)| matched.is_some()) {

@@ -34,15 +34,16 @@ pub fn open_for(
     let allowed = state.certificates_for(node);
     let mut values = Values::new();
     for name in names {
-        let Some(secret) =
-            state.secrets.get(name).filter(|_| allowed.contains(name) || state.may_pull_with(node, name))
-        else {
+        let is_permitted = allowed.contains(name) || state.may_pull_with(node, name);
+        let secret = if is_permitted { state.secrets.get(name) } else { None };
+        let Some(secret) = secret else {
             let caller = format!("node {}", state.name_of(node));
             return Err(ApiError::NotAllowed {
                 caller,
                 needs: "an ingress node and a route with this certificate, or a service for this node with this registry login",
             });
         };
+
         let value = match open(state, keyring, name, secret) {
             Err(SecretError::Seal { .. }) => Zeroizing::default(),
             opened => opened?,

@@ -201,9 +201,11 @@ impl Store {
 
     /// Returns the revisions whose events may have been deleted to make room for newer ones.
     pub(super) fn expired(&self) -> Result<Option<Gap>, StoreError> {
-        let Some((_, value)) = self.events.first()?.filter(|_| self.count >= self.kept) else {
+        let Some((_, value)) = self.events.first()? else { return Ok(None) };
+        if self.count < self.kept {
             return Ok(None);
-        };
+        }
+
         let oldest: Event = serde_json::from_slice(&value)?;
         let last = if oldest.sequence == 0 { oldest.revision.saturating_sub(1) } else { oldest.revision };
         Ok(Some(Gap { first: 1, last }))

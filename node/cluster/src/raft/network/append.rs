@@ -141,6 +141,7 @@ impl Answers<'_> {
                 () = self.in_flight.first.notified() => {}
             }
         };
+
         match message {
             Ok(Some(response)) => {
                 let sent = self.in_flight.waiting().pop_front();
@@ -148,7 +149,9 @@ impl Answers<'_> {
                 if let Ok(Ok(Some(matched))) = &outcome {
                     self.in_flight.matched.store(matched.index(), Ordering::Relaxed);
                 }
-                if let (Some(sent), Ok(answer)) = (sent, &outcome) {
+                if let Some(sent) = sent
+                    && let Ok(answer) = &outcome
+                {
                     self.client.read_quorum.note(self.client.target, sent, answer);
                 }
                 Some(outcome.map_err(|error| self.client.malformed(&error)))

@@ -280,13 +280,16 @@ impl Pool {
         let is_last = self.standing() == 0;
         let responses = &mut self.members[id].responses;
         let Some(ejection) = &mut responses.ejection else { return };
+
         if is_own && !is_last {
             ejection.doublings = ejection.doublings.saturating_add(1);
             ejection.successes = 0;
             ejection.until = now + doubled(EJECTION, ejection.doublings);
             return;
         }
-        (ejection.until, ejection.successes) = (now, ejection.successes + 1);
+
+        ejection.until = now;
+        ejection.successes += 1;
         if ejection.successes >= TRIALS || is_last {
             *responses = Responses::default();
         }

@@ -152,10 +152,14 @@ impl Listeners {
 
     /// Accepts one connection, if one is queued.
     pub fn accept(&mut self, key: usize, log: &mut Log, now: Instant) -> Option<Accepted> {
-        let Some((address, listener)) = self.sockets.get(key).filter(|_| self.backlog.contains(&key)) else {
+        if !self.backlog.contains(&key) {
+            return None;
+        }
+        let Some((address, listener)) = self.sockets.get(key) else {
             self.backlog.remove(&key);
             return None;
         };
+
         let error = match listener.accept4((SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC).bits()) {
             Ok((socket, peer)) => {
                 let port = match *address {
@@ -170,6 +174,7 @@ impl Listeners {
             }
             Err(error) => error,
         };
+
         match error.kind() {
             io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted => return None,
             io::ErrorKind::WouldBlock => {}

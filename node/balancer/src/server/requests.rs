@@ -104,7 +104,9 @@ impl Server {
     }
 
     fn confirm_table(&mut self) {
-        let (now, Some(validity)) = (self.now, self.validity) else { return };
+        let Some(validity) = self.validity else { return };
+        let now = self.now;
+
         let confirmed = self
             .ports
             .iter_mut()

@@ -19,8 +19,12 @@ impl Server {
     /// Begins to watch a connection that has just reached its instance.
     pub(super) fn begin_request(&mut self, key: usize) {
         let Connection { port, attempts, stage, pending, .. } = &mut self.connections[key];
-        let route = self.ports.get_mut(port).filter(|_| port.is_route());
-        let (Stage::Open { member, .. }, Some(route)) = (stage, route) else { return };
+        if !port.is_route() {
+            return;
+        }
+        let Some(route) = self.ports.get_mut(port) else { return };
+        let Stage::Open { member, .. } = stage else { return };
+
         let request = Request {
             client: attempts.affinity.map(|affinity| affinity.client()),
             is_trial: route.pool.begin_request(*member, self.now),
@@ -32,11 +36,10 @@ impl Server {
     /// Records the outcome of a request, if a transfer has produced one.
     pub(super) fn follow_request(&mut self, key: usize, has_sent: bool, has_failed: bool) {
         let Connection { port, stage, pending, .. } = &mut self.connections[key];
-        let (Stage::Open { member, relay, .. }, Some(Pending { request, since })) = (stage, &mut *pending)
-        else {
-            return;
-        };
+        let Stage::Open { member, relay, .. } = stage else { return };
+        let Some(Pending { request, since }) = &mut *pending else { return };
         let Some(route) = self.ports.get_mut(port) else { return };
+
         if has_sent {
             *since = self.now;
         }
@@ -51,6 +54,7 @@ impl Server {
             None if relay.awaits_response() => return,
             None => Outcome::Closed,
         };
+
         let request = Request { url: relay.response().url(), ..*request };
         route.pool.record_outcome(*member, request, outcome, self.now);
         *pending = None;
@@ -78,10 +82,10 @@ impl Server {
 
     fn find_stalled_requests(&mut self) {
         for (_, Connection { port, stage, pending, .. }) in &mut self.connections {
-            let (Stage::Open { member, .. }, Some(Pending { request, since })) = (stage, pending) else {
-                continue;
-            };
+            let Stage::Open { member, .. } = stage else { continue };
+            let Some(Pending { request, since }) = pending else { continue };
             let Some(route) = self.ports.get_mut(port) else { continue };
+
             if request.has_stalled {
                 route.pool.record_wait(self.now);
             } else if self.now >= *since + STALL_TIME {

@@ -11,17 +11,16 @@ impl Server {
         if !self.ports.values().any(|port| port.pool.has_silent_member(self.now, port.wait)) {
             return;
         }
-        for key in self.select(|connection| {
-            let (Stage::Open { member, .. }, Some(port)) =
-                (&connection.stage, self.ports.get(&connection.port))
-            else {
-                return false;
-            };
+
+        let silent = self.select(|connection| {
+            let Stage::Open { member, .. } = &connection.stage else { return false };
+            let Some(port) = self.ports.get(&connection.port) else { return false };
             port.pool.get(*member).is_some_and(|member| {
                 member.is_silent(self.now, port.wait)
                     && (connection.port.is_route() || (member.backend.is_exclusive && !is_local(connection)))
             })
-        }) {
+        });
+        for key in silent {
             self.update_counters(self.connections[key].port, |counters| counters.instance_lost += 1);
             self.reset(key);
         }

@@ -123,7 +123,12 @@ pub fn only_address_of_host() -> Option<IpAddr> {
     let addresses =
         interfaces.filter_map(|interface| interface.address?.as_sockaddr_in().map(SockaddrIn::ip));
     let mut others = addresses.filter(|ip| !ip.is_loopback() && !ip.is_link_local());
-    others.next().filter(|_| others.next().is_none()).map(IpAddr::V4)
+
+    let first = others.next()?;
+    if others.next().is_some() {
+        return None;
+    }
+    Some(IpAddr::V4(first))
 }
 
 /// The first of these addresses that belongs to this host now. A test with `bind` would accept any under `ip_nonlocal_bind`.

@@ -194,12 +194,16 @@ impl UiSection {
     /// Returns the origins of this agent's dashboard, the preferred one first. Empty if it has no dashboard.
     #[must_use]
     pub fn origins(&self) -> Vec<WebOrigin> {
+        if self.listen.is_empty() {
+            return Vec::new();
+        }
+
         let specific = self.listen.iter().filter(|address| !address.ip().is_unspecified());
         let direct = specific.filter_map(|address| {
             let scheme = if self.uses_tls(address.ip()) { "https" } else { "http" };
             WebOrigin::parse(&format!("{scheme}://{address}")).ok()
         });
-        self.url.iter().filter(|_| !self.listen.is_empty()).cloned().chain(direct).collect()
+        self.url.iter().cloned().chain(direct).collect()
     }
 
     /// Returns `peers` without this agent, so that all agents can have the same list.

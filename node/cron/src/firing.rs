@@ -56,17 +56,23 @@ fn ends_backlog(job: &Job, tick: Tick, now: Timestamp) -> bool {
 /// those runs.
 fn joins_backlog(job: &Job, schedule: &Schedule, tick: Tick, now: Timestamp) -> bool {
     let was_missed = |run: &Run| {
-        let Some(own) = run.tick.filter(|_| run.queued <= now.plus(SKEW_TOLERANCE)) else { return false };
+        let Some(own) = run.tick else { return false };
+        if run.queued > now.plus(SKEW_TOLERANCE) {
+            return false;
+        }
         let next = schedule.ticks_after(Cursor::After(own)).next();
         run.queued.since(own.at) > GRACE_PERIOD || next.is_some_and(|next| next.at <= run.queued)
     };
+
     let unfinished: Vec<_> = job.queue.iter().filter(|run| run.cancelled.is_none()).collect();
     let Some(current) = unfinished.first() else { return false };
     if unfinished.iter().any(|run| run.attempts.is_empty() && was_missed(run)) {
         return true;
     }
+
     let previous = job.last_run.as_deref();
     let has_waited = previous.and_then(|run| run.end.as_ref()).is_some_and(|end| end.at > current.queued);
+
     // A job that is slower than its schedule would never catch up, so its policy applies again.
     let interval = tick.at.since(job.cursor.at());
     let is_fast = |run: &Run| {

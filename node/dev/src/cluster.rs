@@ -110,7 +110,7 @@ impl DevCluster {
         }
         for (number, name) in (1..).zip(&self.names) {
             let loopback = Ipv4Addr::new(127, 0, 0, if self.example.is_some() { number } else { 1 });
-            let zone = shop::ZONES.get(usize::from(number - 1)).filter(|_| self.is_shop());
+            let zone = if self.is_shop() { shop::ZONES.get(usize::from(number - 1)) } else { None };
             let zone = zone.copied().unwrap_or(name.as_str());
             let settings = Settings { name, number, zone, timing: self.timing.as_deref(), loopback };
             self.nodes.push(DevNode::create(&self.dir, &settings, self.network.as_ref())?);
@@ -369,6 +369,10 @@ impl DevCluster {
 
 /// An existing file or directory that a run would overwrite or delete, unless an earlier run has used this directory.
 fn foreign_file(dir: &Path) -> Option<PathBuf> {
+    if paths::lock(dir).exists() {
+        return None;
+    }
+
     let files = [
         paths::context,
         paths::example,
@@ -379,8 +383,7 @@ fn foreign_file(dir: &Path) -> Option<PathBuf> {
         paths::web_certificate,
     ];
     let nodes = (1..=earlier::NODES_MAX).map(|number| dir.join(format!("n{number}")));
-    let found = files.iter().map(|path| path(dir)).chain(nodes).find(|path| path.symlink_metadata().is_ok());
-    found.filter(|_| !paths::lock(dir).exists())
+    files.iter().map(|path| path(dir)).chain(nodes).find(|path| path.symlink_metadata().is_ok())
 }
 
 fn lock(dir: &Path) -> Result<Flock<File>, DevError> {

@@ -31,7 +31,11 @@ pub(super) fn is_member(node: &Path) -> bool {
 
 /// The addresses on which the node listened, by which the other nodes know it.
 pub(super) fn addresses(node: &Path) -> Option<Addresses> {
-    let config = muster_config::load(Some(&node.join("agent.toml")), &[]).ok().filter(|_| is_member(node))?;
+    let config = muster_config::load(Some(&node.join("agent.toml")), &[]).ok()?;
+    if !is_member(node) {
+        return None;
+    }
+
     let dns = config.dns.listen.first().copied();
     let ports = [config.ingress.http_port, config.ingress.https_port];
     let ip = config.ingress.listen.first().filter(|ip| ip.is_loopback());

@@ -277,13 +277,16 @@ async fn play(cluster: &mut DevCluster, args: &Dev, postgres: Option<&Installati
 async fn form(cluster: &mut DevCluster, postgres: Option<&Installation>) -> Result<Client, DevError> {
     let started = muster_base::clock::monotonic();
     cluster.prepare()?;
-    if let Some(installation) = postgres.filter(|_| cluster.is_shop()) {
+    if let Some(installation) = postgres
+        && cluster.is_shop()
+    {
         example::shop::create_directories(cluster, installation)?;
     }
     let is_closed = postgres.is_some_and(|installation| installation.closed_parent(cluster.exe()).is_some());
     if is_closed || (cluster.has_private_roots() && private_root::hiding(cluster.exe()).is_some()) {
         cluster.use_copy_of_program()?;
     }
+
     let client = Client::new(cluster.sockets());
     if cluster.is_earlier() {
         // A single agent has no majority.
@@ -297,6 +300,7 @@ async fn form(cluster: &mut DevCluster, postgres: Option<&Installation>) -> Resu
         until(cluster, &client, "the first agent to become the leader", |s| !s.leader.is_empty()).await?;
         client.until_there_is_a_token(FORM_TIMEOUT).await?;
     }
+
     cluster.start_others().await?;
     let nodes = cluster.size();
     let voters = if nodes >= 3 { 3 } else { 1 };
@@ -305,6 +309,7 @@ async fn form(cluster: &mut DevCluster, postgres: Option<&Installation>) -> Resu
         alive == nodes && s.voters == voters && s.voters_alive == voters
     })
     .await?;
+
     let took_ms = (muster_base::clock::monotonic() - started).as_millis();
     print_line(&format!("{nodes} agents, {voters} of them voters, are up after {took_ms} ms"));
     cluster.enforcement = enforcement::of_cluster(&status);

@@ -111,8 +111,10 @@ impl Entry {
 }
 
 pub(crate) fn answer(view: &View, question: &Question) -> Answer {
-    let name = view.zone.relative(question.qname()).filter(|_| question.qclass() == Class::IN);
-    let Some(name) = name else { return Answer::Failure(Failure::OtherZone) };
+    if question.qclass() != Class::IN {
+        return Answer::Failure(Failure::OtherZone);
+    }
+    let Some(name) = view.zone.relative(question.qname()) else { return Answer::Failure(Failure::OtherZone) };
     let rtype = question.qtype();
     if rtype == Rtype::AXFR || rtype == Rtype::IXFR {
         return Answer::Failure(Failure::Transfer);
@@ -120,6 +122,7 @@ pub(crate) fn answer(view: &View, question: &Question) -> Answer {
     if view.freshness == Freshness::Starting {
         return Answer::Failure(Failure::Starting);
     }
+
     let is_current = view.freshness == Freshness::Current;
     match find(view, &name) {
         Some(entry) if is_current || !entry.needs_current_state => select(view, entry.records, rtype),
@@ -265,17 +268,23 @@ fn find_instance(state: &State, name: &str) -> Option<Entry> {
     };
     let service = service(state, name)?;
     let id = SlotId { service: service.spec.name.clone(), index };
+
     let mut slot = state.slots.get(&id).cloned().unwrap_or_default();
     slot.placements.retain(|placement| generation.is_none_or(|wanted| placement.generation == wanted));
     if slot.placements.is_empty() && (generation.is_some() || !state.wants(&id)) {
         return None;
     }
+
     // The members of a pinned service must find each other before they become ready.
-    if let Some(node) = state.node_with_data(&id).filter(|_| service.spec.pinned && generation.is_none()) {
+    if service.spec.pinned
+        && generation.is_none()
+        && let Some(node) = state.node_with_data(&id)
+    {
         return Some(Entry::lenient(Records::Addresses(
             state.nodes.get(&node)?.service_addresses().into_iter().collect(),
         )));
     }
+
     // Clients look up every target of a service, so a lookup must not visit the other slots. The clone shares all tables.
     let single = State { slots: std::iter::once((id.clone(), slot)).collect(), ..state.clone() };
     let serves =

@@ -15,9 +15,12 @@ pub fn parse_url(text: &str) -> Result<Uri, Error> {
 }
 
 pub(crate) fn check(url: &Uri) -> Result<(), Error> {
-    let (Some("http" | "https"), Some(authority)) = (url.scheme_str(), url.authority()) else {
-        return Err(Error::Url("must start with https:// or http://"));
+    let is_http = matches!(url.scheme_str(), Some("http" | "https"));
+    let authority = match url.authority() {
+        Some(authority) if is_http => authority,
+        _ => return Err(Error::Url("must start with https:// or http://")),
     };
+
     if authority.as_str().contains('@') {
         return Err(Error::Url("must not contain a user name or a password before the host"));
     }

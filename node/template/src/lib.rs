@@ -55,13 +55,18 @@ impl TemplateError {
         let quoted = |text: &str| -> String {
             text.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_QUOTED_CHARS).collect()
         };
-        let mut problem = match (error.kind(), error.detail().filter(|_| !has_secrets)) {
+
+        let detail = if has_secrets { None } else { error.detail() };
+        let mut problem = match (error.kind(), detail) {
             (ErrorKind::OutOfFuel, _) => "the template exceeds its limit of work and memory".to_owned(),
             (kind, Some(detail)) => format!("{kind}: {}", quoted(detail)),
             (kind, None) => kind.to_string(),
         };
+
         let expression = error.range().and_then(|range| source.get(range)).map(quoted);
-        if let Some(expression) = expression.filter(|_| error.kind() != ErrorKind::SyntaxError) {
+        if let Some(expression) = expression
+            && error.kind() != ErrorKind::SyntaxError
+        {
             problem = format!("{problem}, in '{expression}'");
         }
         Self { line: error.line(), problem }

@@ -65,7 +65,9 @@ impl From<pb::Event> for Event {
 impl Event {
     /// Adds the changed keys of the service spec.
     pub fn with_changes(mut self, changes: Vec<Change>) -> Self {
-        if let Some(value) = serde_json::to_value(&changes).ok().filter(|_| !changes.is_empty()) {
+        if !changes.is_empty()
+            && let Ok(value) = serde_json::to_value(&changes)
+        {
             self.detail.insert("changes".to_owned(), value);
         }
         self.changes = changes;

@@ -146,7 +146,7 @@ fn add_reports(status: &Status, found: &mut Vec<Finding>) {
 
 /// Replaces the `ingress` findings of all but the first nodes by one that names those nodes.
 fn group_ingress(found: &mut Vec<Finding>) {
-    let node_of = |finding: &Finding| finding.node.clone().filter(|_| finding.kind == kind::INGRESS);
+    let node_of = |finding: &Finding| if finding.kind == kind::INGRESS { finding.node.clone() } else { None };
     let nodes: BTreeSet<String> = found.iter().filter_map(node_of).collect();
     let others: BTreeSet<&str> = nodes.iter().skip(MAX_INGRESS_NODES).map(String::as_str).collect();
     let Some(names) = named(others.iter().copied()) else { return };
@@ -355,6 +355,7 @@ fn of_service(service: &Service) -> Vec<Finding> {
     if service.is_in_desired_state() || is_covered {
         return Vec::new();
     }
+
     let Service { name, state, .. } = service;
     let counts = || format!("{} of {} instances are running", service.running, service.wanted);
     let reason = service.reason.clone().unwrap_or_else(counts);
@@ -364,6 +365,7 @@ fn of_service(service: &Service) -> Vec<Finding> {
         && *state != ServiceState::Starting;
     let severity = if is_outage { Severity::Critical } else { Severity::Warning };
     let of = |kind, message| Finding { severity, ..Finding::new(kind, None, Some(name.as_str()), message) };
+
     if let Some(paused) = service.paused() {
         let finding = of(kind::ROLLOUT_PAUSED, format!("service {name}: {paused}"));
         return vec![match crate::rollout::release_remedy(service) {
@@ -371,12 +373,16 @@ fn of_service(service: &Service) -> Vec<Finding> {
             None => finding,
         }];
     }
+
     let run = service.job.as_ref().and_then(|job| job.current.as_ref());
-    if let Some(run) = run.filter(|_| *state == ServiceState::Unplaced) {
+    if let Some(run) = run
+        && *state == ServiceState::Unplaced
+    {
         let message = format!("run {} of job {name} cannot be placed: {reason}", run.id);
         let remedy = format!("see 'musterctl service explain {name}', or use 'musterctl job cancel {name}'");
         return vec![of(kind::SERVICE_UNPLACED, message).with_remedy(remedy)];
     }
+
     let of_state = |kind| of(kind, format!("service {name} is {state}: {reason}"));
     let kind = if *state == ServiceState::Unplaced {
         kind::SERVICE_UNPLACED

@@ -39,6 +39,10 @@ impl Installation {
 
     /// The first directory above `path` that the servers' user cannot enter, judging by owner, primary group and mode.
     pub fn closed_parent<'a>(&self, path: &'a Path) -> Option<&'a Path> {
+        if !geteuid().is_root() {
+            return None;
+        }
+
         let is_closed = |metadata: std::fs::Metadata| {
             let permission =
                 match (metadata.uid() == self.user.uid.as_raw(), metadata.gid() == self.user.gid.as_raw()) {
@@ -48,7 +52,7 @@ impl Installation {
                 };
             metadata.mode() & permission == 0
         };
-        path.ancestors().filter(|_| geteuid().is_root()).find(|parent| parent.metadata().is_ok_and(is_closed))
+        path.ancestors().find(|parent| parent.metadata().is_ok_and(is_closed))
     }
 }
 

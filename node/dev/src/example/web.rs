@@ -67,7 +67,9 @@ pub(crate) async fn play(cluster: &mut DevCluster, client: &Client) -> Result<Ve
         slowest.as_millis()
     ));
     // Only a route repeats a request that a dying instance has accepted.
-    if let Some(reason) = failures.first().filter(|_| route.is_some()) {
+    if route.is_some()
+        && let Some(reason) = failures.first()
+    {
         return Err(DevError::Broken(format!("a request to {} failed with {reason}", site.url())));
     }
 

@@ -42,12 +42,14 @@ pub(super) fn find_in(unit: &str, folders: &[PathBuf]) -> io::Result<Found> {
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let name = if is_file || name.contains('.') { name } else { format!("{name}.service") };
     let mut names: Vec<String> = std::iter::once(name.clone()).chain(template_of(&name)).collect();
+
     let is_own = |path: &PathBuf| path.exists() && !is_mask(path);
     let mut candidates = names.iter().flat_map(|name| folders.iter().map(move |folder| folder.join(name)));
     let main = if is_file { Some(path.to_owned()) } else { candidates.find(is_own) };
     let main = main
         .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such file or unit exists on this host"))?;
     let mut files = vec![(main.clone(), read_text(&main)?)];
+
     // An alias is the same unit, and its drop-ins may be under either name.
     let real = main.canonicalize()?.file_name().map(|name| name.to_string_lossy().into_owned());
     let is_unit = |real: &String| Path::new(real).extension() == Path::new(&name).extension();
@@ -56,6 +58,7 @@ pub(super) fn find_in(unit: &str, folders: &[PathBuf]) -> io::Result<Found> {
     if !is_file {
         names.extend(aliases(&main, folders));
     }
+
     // The most specific directory comes first.
     let prefixes = names.iter().flat_map(|name| {
         let stem = name.split('@').next().unwrap_or(name);
@@ -63,8 +66,11 @@ pub(super) fn find_in(unit: &str, folders: &[PathBuf]) -> io::Result<Found> {
     });
     let general: Vec<String> = prefixes.chain(["service".to_owned()]).collect();
     names.extend(general);
-    let beside = main.parent().filter(|_| is_file).map(Path::to_owned);
-    let folders: Vec<PathBuf> = folders.iter().cloned().chain(beside).collect();
+
+    let mut folders = folders.to_vec();
+    if is_file && let Some(beside) = main.parent() {
+        folders.push(beside.to_owned());
+    }
     for path in drop_ins(&names, &folders)? {
         let text = read_text(&path)?;
         files.push((path, text));

@@ -165,6 +165,7 @@ impl RunPlan {
         let settings = Settings::read(&found.files).map_err(Unsupported::of_file)?;
         let mut reader = Reader { settings, specifiers: Specifiers { name: name.clone(), host } };
         unsupported::check(&mut reader)?;
+
         let take_sandbox = || sandbox::take(&mut reader.settings, &reader.specifiers);
         let sandbox = is_sandboxed.then(take_sandbox).unwrap_or_default();
         let (kind, reloads) = kind(&mut reader)?;
@@ -172,7 +173,8 @@ impl RunPlan {
         before.extend(line::read(&mut reader, "ExecStartPre")?);
         let start = start_lines(&mut reader, kind)?;
         let reload_signal = reader.one("ReloadSignal")?.unwrap_or_else(|| "SIGHUP".to_owned());
-        let default_start = Some(DEFAULT_TIMEOUT).filter(|_| kind != Kind::Oneshot);
+        let default_start = if kind == Kind::Oneshot { None } else { Some(DEFAULT_TIMEOUT) };
+
         let mut work = Self {
             name,
             kind,
@@ -189,7 +191,7 @@ impl RunPlan {
             stop_timeout: reader.time("TimeoutStopSec", Some(DEFAULT_TIMEOUT))?,
             kill_mode: kill_mode(&mut reader)?,
             kill_signal: reader.one("KillSignal")?.unwrap_or_else(|| "SIGTERM".to_owned()),
-            reload_signal: Some(reload_signal).filter(|_| reloads),
+            reload_signal: reloads.then_some(reload_signal),
             user: reader.one("User")?,
             group: reader.one("Group")?,
             supplementary_groups: reader.list("SupplementaryGroups")?,
@@ -211,6 +213,7 @@ impl RunPlan {
             output: output(&mut reader)?,
             left_out: Vec::new(),
         };
+
         if reader.is_true("PermissionsStartOnly")? {
             work.apply_permissions_start_only();
         }

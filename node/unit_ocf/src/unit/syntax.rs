@@ -51,11 +51,12 @@ fn joined(text: &str) -> Vec<(usize, String)> {
         if begins.starts_with(['#', ';']) || (begins.is_empty() && open.is_none()) {
             continue;
         }
+
         let (start, before) = open.take().unwrap_or((at + 1, String::new()));
         let backslashes = line.trim_end().bytes().rev().take_while(|byte| *byte == b'\\').count();
-        match line.trim_end().strip_suffix('\\').filter(|_| backslashes % 2 == 1) {
-            Some(rest) => open = Some((start, format!("{before}{rest} "))),
-            None => all.push((start, format!("{before}{line}").trim().to_owned())),
+        match line.trim_end().strip_suffix('\\') {
+            Some(rest) if backslashes % 2 == 1 => open = Some((start, format!("{before}{rest} "))),
+            _ => all.push((start, format!("{before}{line}").trim().to_owned())),
         }
     }
     all.extend(open.map(|(start, line)| (start, line.trim().to_owned())));

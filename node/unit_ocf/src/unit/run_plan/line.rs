@@ -30,9 +30,11 @@ impl Line {
     /// The program's name and its arguments, with variables expanded.
     #[must_use]
     pub fn arguments(&self, env: &BTreeMap<String, String>) -> Vec<String> {
-        let Some((name, rest)) = self.words.split_first().filter(|_| !self.is_literal) else {
+        if self.is_literal {
             return self.words.clone();
-        };
+        }
+        let Some((name, rest)) = self.words.split_first() else { return Vec::new() };
+
         // An unset variable expands to nothing, as in a shell.
         let value = |name: &String| Some(env.get(name).map_or("", String::as_str));
         let rest = rest.iter().flat_map(|word| plain(&split(word), value).unwrap_or_default());
@@ -60,15 +62,18 @@ fn line(reader: &Reader, key: &'static str, value: &str, words: &[Word]) -> Resu
             "running a command in the user's shell ('|') is not supported",
         ));
     }
+
     let expanded = |word: &Word| reader.expanded(key, &word.text);
     let typed = words.first().map(expanded).transpose()?.unwrap_or_default();
     let program = typed.trim_start_matches(PREFIXES).to_owned();
     let skipped = skipped(words);
     // With '@', the second word is the program's argv[0].
     let name = if skipped > 1 { words.get(1).map(expanded).transpose()? } else { Some(program.clone()) };
-    let Some(name) = name.filter(|_| !program.is_empty()) else {
-        return Err(Unsupported::new(key, value, "no program is given"));
+    let name = match name {
+        Some(name) if !program.is_empty() => name,
+        _ => return Err(Unsupported::new(key, value, "no program is given")),
     };
+
     let arguments = words.iter().skip(skipped).map(expanded).collect::<Result<Vec<_>, _>>()?;
     Ok(Line {
         key,

@@ -110,7 +110,8 @@ pub fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
 
 /// Warnings about tasks that [`check`] accepts, but whose work is not known to stop with the lease.
 pub(super) fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
-    spec.tasks.iter().filter(|_| applies_to(spec)).filter_map(|task| {
+    let tasks = if applies_to(spec) { spec.tasks.as_slice() } else { &[] };
+    tasks.iter().filter_map(|task| {
         let at = table_of(task);
         task.driver.own_work_warning(&at).or_else(|| sockets::warning(task.driver.as_container()?, &at))
     })
@@ -153,7 +154,11 @@ pub(super) fn check_command(command: &[String], has_clean_up: bool, at: &str) ->
              set fenced_by_operator = true",
         ));
     }
-    let Some(call) = kernel_work(command).filter(|_| !has_clean_up) else { return Ok(()) };
+    if has_clean_up {
+        return Ok(());
+    }
+
+    let Some(call) = kernel_work(command) else { return Ok(()) };
     Err(refusal(
         at.to_owned(),
         &format!("'{call}' delegates its work to {KERNEL}"),

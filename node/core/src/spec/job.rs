@@ -130,7 +130,9 @@ impl JobSpec {
                 None => Ok(None),
             };
         }
-        if let Some(key) = first_set(&of_schedule).filter(|_| entry.schedule.is_none()) {
+        if entry.schedule.is_none()
+            && let Some(key) = first_set(&of_schedule)
+        {
             return Err(wrong(
                 key,
                 "has no effect without a schedule",

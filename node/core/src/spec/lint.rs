@@ -36,7 +36,11 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
 /// Only the cluster knows how many nodes a constraint leaves, so any constraint silences this warning.
 fn unpinned_data(spec: &ServiceSpec) -> Option<String> {
     let is_free = !spec.pinned && spec.placement.require.is_empty() && spec.placement.with.is_empty();
-    let data = spec.local_data().next().filter(|_| is_free)?;
+    if !is_free {
+        return None;
+    }
+
+    let data = spec.local_data().next()?;
     Some(format!(
         "each host has its own '{data}'; the data does not move with the service; add require = [\"node == NAME\"] to \
          [service.placement], or portable_data = [\"{data}\"] if it is shared or may stay behind"
@@ -50,8 +54,12 @@ fn undeclared_port(spec: &ServiceSpec) -> Option<String> {
         && spec.ports.is_empty()
         && spec.automatic_ports().next().is_none()
         && spec.placement.max_per_node.is_none();
+    if !may_share_a_host {
+        return None;
+    }
+
     let checked = |task| Some((task, local_port(task)?));
-    let (task, port): (&TaskSpec, _) = spec.tasks.iter().find_map(checked).filter(|_| may_share_a_host)?;
+    let (task, port): (&TaskSpec, _) = spec.tasks.iter().find_map(checked)?;
     Some(format!(
         "task.{}.health: checks local port {port}, but two instances may be placed on one host, where the second cannot bind \
          it; add ports = [{port}] to [service.resources], or max_per_node = 1 to [service.placement]",
@@ -84,7 +92,7 @@ fn local_port(task: &TaskSpec) -> Option<u16> {
         Ok(address) => address.is_loopback() || address.is_unspecified(),
         Err(_) => host.eq_ignore_ascii_case("localhost"),
     };
-    port.parse().ok().filter(|_| is_local)
+    if is_local { port.parse().ok() } else { None }
 }
 
 fn check_task(task: &TaskSpec) -> Result<(), SpecError> {

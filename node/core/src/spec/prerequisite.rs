@@ -186,7 +186,7 @@ impl ServiceSpec {
         }
         // An earlier task may change permissions, and a capability may override them.
         let has_capabilities = exec.sandbox.as_ref().is_some_and(|it| !it.ambient_capabilities.is_empty());
-        let user = exec.user.clone().filter(|_| is_independent && !has_capabilities);
+        let user = if is_independent && !has_capabilities { exec.user.clone() } else { None };
         let is_of_host = |path: &str| path.starts_with('/') && !self.provides(Path::new(path));
         let has_default_path =
             exec.env_files.is_empty() && !exec.env.contains_key("PATH") && !exec.secrets.contains_key("PATH");

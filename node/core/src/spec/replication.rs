@@ -211,6 +211,7 @@ impl RoleEntry {
 impl From<&RoleSpec> for RoleEntry {
     fn from(role: &RoleSpec) -> Self {
         let command = |command: &Vec<String>| Some(CommandEntry(command.clone()));
+        let optional = |words: &Vec<String>| if words.is_empty() { None } else { command(words) };
         Self {
             data: Some(role.data.clone()),
             adopt: role.adopt.clone(),
@@ -218,9 +219,9 @@ impl From<&RoleSpec> for RoleEntry {
             position: command(&role.position),
             promote: command(&role.promote),
             follow: command(&role.follow),
-            probe: command(&role.probe).filter(|_| !role.probe.is_empty()),
-            dump: command(&role.dump).filter(|_| !role.dump.is_empty()),
-            load: command(&role.load).filter(|_| !role.load.is_empty()),
+            probe: optional(&role.probe),
+            dump: optional(&role.dump),
+            load: optional(&role.load),
             resync_after_restart: role.resync_after_restart,
             keep_old_data: role.keep_old_data,
         }

@@ -75,7 +75,11 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
         let problem = format!("{} is longer than 1 hour", Time(limit));
         return Err(wrong("suspend_for", problem, "use \"0s\" to \"1h\""));
     }
-    match obstacle(spec).filter(|_| !limit.is_zero()) {
+    if limit.is_zero() {
+        return Ok(());
+    }
+
+    match obstacle(spec) {
         Some(cause) => Err(wrong(
             "suspend_for",
             format!("the service cannot be suspended, because {cause}"),

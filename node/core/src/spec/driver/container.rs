@@ -99,7 +99,9 @@ pub fn check_service(spec: &ServiceSpec) -> Result<(), SpecError> {
             .as_container()
             .is_some_and(|container| container.options.pid_namespace == PidNamespace::Engine)
     };
-    if let Some(task) = spec.tasks.iter().find(is_outside).filter(|_| !spec.volumes.is_empty()) {
+    if !spec.volumes.is_empty()
+        && let Some(task) = spec.tasks.iter().find(is_outside)
+    {
         return Err(wrong(
             format!("task.{}.container.pid_namespace", task.name),
             "with \"engine\", the container can outlive the lease, and see writes to a volume succeed that only one copy has",
@@ -107,7 +109,7 @@ pub fn check_service(spec: &ServiceSpec) -> Result<(), SpecError> {
         ));
     }
     let needs_kernel = spec.mode.needs_lease() && spec.enforcement == Enforcement::Kernel;
-    if let Some(task) = spec.tasks.iter().find(is_outside).filter(|_| needs_kernel) {
+    if needs_kernel && let Some(task) = spec.tasks.iter().find(is_outside) {
         return Err(wrong(
             format!("task.{}.container.pid_namespace", task.name),
             "with \"engine\", the guard kills the container when the lease expires, not the kernel; if the guard hangs, \

@@ -108,7 +108,10 @@ impl DriverTable for ExecSpec {
     }
 
     fn program(&self) -> Option<&str> {
-        self.command.first().map(String::as_str).filter(|_| !self.is_backup_job())
+        if self.is_backup_job() {
+            return None;
+        }
+        self.command.first().map(String::as_str)
     }
 
     fn meaning(&self, status: i32) -> Option<String> {

@@ -35,7 +35,11 @@ impl FromStr for Size {
         });
         let (number, bytes) = unit.ok_or_else(wrong)?;
         let is_number = !number.is_empty() && number.bytes().all(|digit| digit.is_ascii_digit());
-        let number = number.parse::<u64>().ok().filter(|_| is_number);
+        if !is_number {
+            return Err(wrong());
+        }
+
+        let number = number.parse::<u64>().ok();
         number.and_then(|number| number.checked_mul(bytes)).map(Self).ok_or_else(wrong)
     }
 }

@@ -37,7 +37,8 @@ impl From<&ServiceSpec> for ServiceEntry {
         };
         let replication =
             if let Mode::Promotable(replication) = spec.mode { Some(replication) } else { None };
-        let enforcement = unless(spec.enforcement, &base.enforcement).filter(|_| spec.mode.needs_lease());
+        let enforcement =
+            if spec.mode.needs_lease() { unless(spec.enforcement, &base.enforcement) } else { None };
         // Only the short form, which has neither key, gets a derived count.
         let grows = replication.is_some_and(|replication| replication.grows);
         let mut entry = Self {
@@ -56,7 +57,7 @@ impl From<&ServiceSpec> for ServiceEntry {
             suspend_for: spec.suspend_for.map(Time),
             enforcement: enforcement.map(Choice),
             fenced_by_operator: spec.fenced_by_operator && spec.mode.is_exclusive(),
-            fence: spec.fence.filter(|_| spec.mode.is_exclusive()).map(Choice),
+            fence: if spec.mode.is_exclusive() { spec.fence.map(Choice) } else { None },
             replace_after: unless(spec.replace_after, &base.replace_after).map(Time),
             failback: unless(spec.failback, &base.failback).map(Choice),
             rto: spec.rto.map(Time),

@@ -216,7 +216,9 @@ const MAIN_TABLES: [(&str, &str, &[&str]); 5] = [
 /// The header of the one main table that has this key.
 fn table_of(key: &str) -> Option<&'static str> {
     let mut tables = MAIN_TABLES.iter().filter(|(_, _, keys)| keys.contains(&key));
-    tables.next().filter(|_| tables.next().is_none()).map(|(_, header, _)| *header)
+    let (_, header, _) = tables.next()?;
+    let is_ambiguous = tables.next().is_some();
+    if is_ambiguous { None } else { Some(*header) }
 }
 
 fn unknown(kind: &str, of: &str, found: &str, known: &[&str]) -> String {
@@ -233,15 +235,16 @@ fn unknown(kind: &str, of: &str, found: &str, known: &[&str]) -> String {
         return format!("the {feature} '{found}' is not supported in this version; available: {available}");
     }
     let list = known.join(", ");
+    let is_main_key = kind == "key" && MAIN_TABLES.iter().any(|(name, ..)| *name == of);
     match nearest_known_key(found, known) {
         Some(near) => {
             format!("unknown {kind} '{found}' of {of}: did you mean '{near}'? expected one of: {list}")
         }
-        None => match table_of(found)
-            .filter(|_| kind == "key" && MAIN_TABLES.iter().any(|(name, ..)| *name == of))
-        {
-            Some(header) => format!("unknown {kind} '{found}' of {of}: it is a key of {header}"),
-            None => format!("unknown {kind} '{found}' of {of}; expected one of: {list}"),
+        None => match table_of(found) {
+            Some(header) if is_main_key => {
+                format!("unknown {kind} '{found}' of {of}: it is a key of {header}")
+            }
+            _ => format!("unknown {kind} '{found}' of {of}; expected one of: {list}"),
         },
     }
 }

@@ -253,7 +253,9 @@ impl TaskSpec {
             }
         };
 
-        if let (Driver::Postgres(own), Some(previous)) = (&mut self.driver, previous.driver.as_postgres()) {
+        if let Driver::Postgres(own) = &mut self.driver
+            && let Some(previous) = previous.driver.as_postgres()
+        {
             if self.shorthand.omitted.remove(&Omitted::Version) {
                 own.programs = previous.programs.clone();
             }
@@ -320,7 +322,9 @@ impl ServiceSpec {
             self.named_ports.clone_from(&previous.named_ports);
             self.ports.extend(previous.named_ports.iter().filter_map(PortSpec::fixed));
         }
-        if let (true, Mode::Promotable(earlier)) = (self.omits(Omitted::Count), previous.mode) {
+        if self.omits(Omitted::Count)
+            && let Mode::Promotable(earlier) = previous.mode
+        {
             self.set_count(earlier.count);
         }
     }

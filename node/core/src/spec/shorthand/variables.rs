@@ -94,8 +94,9 @@ impl UrlTarget {
         };
 
         let server_port = task.server_port();
-        let mut of_primary = database.named_ports.iter().filter(|port| port.served_by == ServedBy::Primary);
-        let published = of_primary.find_map(|port| port.publish.filter(|_| Some(port.port) == server_port));
+        let of_primary = database.named_ports.iter().filter(|port| port.served_by == ServedBy::Primary);
+        let published =
+            of_primary.filter(|port| Some(port.port) == server_port).find_map(|port| port.publish);
         let port = published
             .ok_or_else(|| format!("service {name} does not publish its server's port; add publish to it"))?;
         let has_tls = task.driver.as_postgres().is_some_and(PostgresSpec::has_tls);

@@ -134,12 +134,13 @@ fn check_parts(container: &ContainerSpec, at: &str) -> Result<(), SpecError> {
 
 /// Whether the text is a volume that an engine interprets as intended.
 fn is_volume(text: &str) -> bool {
-    let mut parts = text.split(':');
-    let (Some(source), Some(target), options, None) =
-        (parts.next(), parts.next(), parts.next(), parts.next())
-    else {
-        return false;
+    let parts: Vec<&str> = text.splitn(4, ':').collect();
+    let (source, target, options) = match parts[..] {
+        [source, target] => (source, target, None),
+        [source, target, options] => (source, target, Some(options)),
+        _ => return false,
     };
+
     let is_name = source.len() > 1
         && source.starts_with(|first: char| first.is_ascii_alphanumeric())
         && source.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));

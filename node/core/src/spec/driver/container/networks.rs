@@ -169,7 +169,9 @@ pub(super) fn check_service(spec: &ServiceSpec) -> Result<(), SpecError> {
     let at = |task: &TaskSpec, key: &str| format!("task.{}.container.{key}", task.name);
     let sharing: Vec<_> = containers(spec).filter(|(_, container)| container.shares_network()).collect();
     let with_names = sharing.iter().find_map(|(task, container)| Some((task, container.options.name_key()?)));
-    if let Some((task, key)) = with_names.filter(|_| sharing.len() > 1) {
+    if sharing.len() > 1
+        && let Some((task, key)) = with_names
+    {
         let remedy = "give each container its own address with networks = [\"default\"]";
         return Err(wrong(at(task, key), "cannot be set for a container that shares its network", remedy));
     }

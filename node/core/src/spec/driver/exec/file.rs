@@ -168,7 +168,7 @@ fn limits(entry: &LimitsEntry) -> Limits {
 
 fn umask(path: &str, text: &str) -> Result<u32, SpecError> {
     let is_octal = (1..=4).contains(&text.len()) && text.bytes().all(|digit| (b'0'..=b'7').contains(&digit));
-    let umask = u32::from_str_radix(text, 8).ok().filter(|_| is_octal);
+    let umask = if is_octal { u32::from_str_radix(text, 8).ok() } else { None };
     umask.ok_or_else(|| {
         wrong(
             format!("{path}.umask"),

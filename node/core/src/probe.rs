@@ -114,7 +114,10 @@ impl State {
     /// The recent outcome of a probe on a node; `None` if it is unknown.
     #[must_use]
     pub fn probe(&self, node: NodeId, probe: &Probe) -> Option<&Outcome> {
-        self.nodes.get(&node).filter(|_| self.reports_probes(node))?.report.probes.get(probe)
+        if !self.reports_probes(node) {
+            return None;
+        }
+        self.nodes.get(&node)?.report.probes.get(probe)
     }
 
     /// The probes of a service that have recently failed on a node, with their causes.
@@ -123,7 +126,7 @@ impl State {
         node: NodeId,
         service: &'a ServiceName,
     ) -> impl Iterator<Item = (&'a Probe, &'a str)> + use<'a> {
-        let node = self.nodes.get(&node).filter(|_| self.reports_probes(node));
+        let node = if self.reports_probes(node) { self.nodes.get(&node) } else { None };
         let probes =
             node.into_iter().flat_map(move |node| node.report.probes.range(Probe::of("", service)..));
         let own = probes.take_while(move |(probe, _)| probe.service.as_ref() == Some(service));

@@ -23,8 +23,11 @@ impl<'a> LocalData<'a> {
     #[must_use]
     pub fn of(state: &'a State, spec: &'a ServiceSpec) -> Option<Self> {
         if spec.pinned {
-            let only = state.pinning(&spec.name).filter(|_| spec.mode == Mode::Replicated { count: 1 })?;
-            let node = state.nodes.get(&only.node_of(0)?)?;
+            if spec.mode != (Mode::Replicated { count: 1 }) {
+                return None;
+            }
+            let pinning = state.pinning(&spec.name)?;
+            let node = state.nodes.get(&pinning.node_of(0)?)?;
             return Some(Self { spec, name: None, pinned_to: Some(node) });
         }
         let name = Some(spec.local_data().next()?);
@@ -50,7 +53,9 @@ impl<'a> LocalData<'a> {
     pub fn problem(&self, state: &State) -> Problem {
         let service = &self.spec.name;
         let data = self.name.unwrap_or_default();
-        let message = if let Some(node) = self.pinned_to.filter(|_| self.spec.pinned) {
+        let message = if self.spec.pinned
+            && let Some(node) = self.pinned_to
+        {
             format!(
                 "the only instance of service {service} is pinned to {0}, and is down while {0} is; raise its count if the \
                  program replicates its data",

@@ -69,7 +69,10 @@ impl<'a> Assessment<'a> {
     /// The report of a member that is running.
     #[must_use]
     pub fn report(&self, id: MemberId) -> Option<&'a Report> {
-        self.set.live_report(&self.context, id).filter(|_| !self.ended.contains(&id))
+        if self.ended.contains(&id) {
+            return None;
+        }
+        self.set.live_report(&self.context, id)
     }
 
     /// Whether a running member's report may be out of date.

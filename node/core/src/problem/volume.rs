@@ -131,8 +131,10 @@ impl State {
     #[must_use]
     pub fn volume_hosts(&self, service: &ServiceName) -> Vec<NodeId> {
         let is_declared = self.services.get(service).is_some_and(|it| !it.spec.volumes.is_empty());
-        let set = self.volumes.sets.get(service).filter(|_| is_declared);
-        set.into_iter().flat_map(|set| &set.copies).map(|copy| copy.id.node).collect()
+        match self.volumes.sets.get(service) {
+            Some(set) if is_declared => set.copies.iter().map(|copy| copy.id.node).collect(),
+            _ => Vec::new(),
+        }
     }
 
     /// Whether a service has chosen to stop writing when either host of its volumes is lost.
@@ -161,8 +163,8 @@ impl State {
             let suits = |spec: &&ServiceSpec| {
                 labels::suits(host, &host.all_labels(), self.guards_secrets(spec), spec)
             };
-            if let Some(error) =
-                error.as_ref().filter(|_| holders.contains(&node) || waiting.iter().any(suits))
+            if let Some(error) = error
+                && (holders.contains(&node) || waiting.iter().any(suits))
             {
                 let message = format!("{name} cannot store volumes: {error}");
                 found.push(VolumeProblem::new(kind::VOLUME_POOL, None, Some(node), message));
@@ -245,7 +247,11 @@ impl<'a> Assessment<'a> {
     fn unavailable(&self) -> Option<VolumeProblem> {
         let state = self.state;
         let service = self.service;
-        let spec = self.spec.filter(|_| self.is_wanted && state.volume_placement(service).is_none())?;
+        let spec = self.spec?;
+        if !self.is_wanted || state.volume_placement(service).is_some() {
+            return None;
+        }
+
         let obstacle = |copy: &VolumeCopy| {
             let name = state.name_of(copy.id.node);
             match state.nodes.get(&copy.id.node) {
@@ -363,7 +369,11 @@ impl<'a> Assessment<'a> {
         let state = self.state;
         let probe = Probe::of(kind, self.service);
         let is_own = self.spec.is_some() || !state.services.contains_key(self.service);
-        let nodes = self.set.copies.iter().filter(|_| is_own).map(|copy| copy.id.node);
+        if !is_own {
+            return Vec::new();
+        }
+
+        let nodes = self.set.copies.iter().map(|copy| copy.id.node);
         nodes.filter_map(|node| Some((node, state.probe(node, &probe)?.failure()?))).collect()
     }
 

@@ -380,7 +380,9 @@ impl State {
 
     /// Applies a host's report to a simulated copy of the state. Nothing is recorded for late plans or retries.
     pub(crate) fn simulate_report(&mut self, report: &Command, now: crate::time::Timestamp) {
-        (self.revision, self.now) = (Revision(self.revision.0 + 1), self.now.max(now));
+        self.revision = Revision(self.revision.0 + 1);
+        self.now = self.now.max(now);
+
         // A stale report changes nothing, as in the log.
         let _refused = self.dispatch(report, &mut Vec::new());
     }

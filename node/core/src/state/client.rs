@@ -30,7 +30,11 @@ impl ClientTable {
     /// The reply to a write that was already applied, or a refusal if a later write has superseded it.
     #[must_use]
     pub fn answered(&self, request: RequestId) -> Option<Result<Reply, Refusal>> {
-        let record = self.last.get(&request.client).filter(|_| request.client != 0)?;
+        if request.client == 0 {
+            return None;
+        }
+
+        let record = self.last.get(&request.client)?;
         match request.seq.cmp(&record.seq) {
             std::cmp::Ordering::Greater => None,
             std::cmp::Ordering::Equal => Some(record.reply.clone().map_err(Refusal::Rendered)),

@@ -74,9 +74,11 @@ impl Version<'_> {
     /// The reference by which hosts pull and run the image of a container.
     #[must_use]
     pub fn reference(&self, container: &ContainerSpec) -> String {
-        match self.pins.get(&container.image).filter(|_| is_pinnable(container)) {
-            Some(digest) => format!("{}@{digest}", repository_and_tag(&container.image).0),
-            None => container.image.clone(),
+        match self.pins.get(&container.image) {
+            Some(digest) if is_pinnable(container) => {
+                format!("{}@{digest}", repository_and_tag(&container.image).0)
+            }
+            _ => container.image.clone(),
         }
     }
 

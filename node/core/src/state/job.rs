@@ -341,7 +341,8 @@ impl Job {
         if let Some(HistoryEntry::Skipped { ticks, reason }) = self.history.back_mut()
             && (*reason, Cursor::After(ticks.last)) == (why, before)
         {
-            (ticks.last, ticks.count) = (new.last, ticks.count.saturating_add(new.count));
+            ticks.last = new.last;
+            ticks.count = ticks.count.saturating_add(new.count);
         } else {
             self.record(HistoryEntry::Skipped { ticks: new, reason: why });
         }

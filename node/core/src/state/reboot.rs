@@ -144,8 +144,12 @@ impl State {
         node: &Node,
         now: Timestamp,
     ) -> Option<&'a str> {
-        let request = node.reboot.filter(|_| self.reboot_stage(node, now) == Some(RebootStage::Waiting));
-        let waited = request.map_or(Duration::ZERO, |request| now.since(request.since));
+        let waited = match node.reboot {
+            Some(request) if self.reboot_stage(node, now) == Some(RebootStage::Waiting) => {
+                now.since(request.since)
+            }
+            _ => Duration::ZERO,
+        };
         let is_awaited = |other: &Node| match self.reboot_stage(other, now) {
             Some(RebootStage::Rebooting) => true,
             Some(RebootStage::Returned) => {

@@ -102,12 +102,16 @@ impl State {
         let slot = self.slots.get(&SlotId { service: service.spec.name.clone(), index });
         let placement = slot.and_then(|slot| slot.current());
         let node = self.nodes.get(&id);
-        let weight = node.filter(|_| !service.spec.placement.prefer.is_empty()).map_or(0, |node| {
-            let labels = node.all_labels();
-            let matched =
-                service.spec.placement.prefer.iter().filter(|p| p.label.holds(node.name.as_str(), &labels));
-            matched.map(|preference| i64::from(preference.weight)).sum()
-        });
+        let preferences = &service.spec.placement.prefer;
+        let weight = match node {
+            Some(node) if !preferences.is_empty() => {
+                let labels = node.all_labels();
+                let matched = preferences.iter().filter(|p| p.label.holds(node.name.as_str(), &labels));
+                matched.map(|preference| i64::from(preference.weight)).sum()
+            }
+            _ => 0,
+        };
+
         Host {
             name: self.name_of(id),
             placement: placement.and_then(|placement| Some((placement.generation, placement.session?))),
@@ -240,7 +244,11 @@ impl State {
     pub fn primary_to_stop_before(&self, standby: &SlotId, now: Timestamp) -> Option<(SlotId, Generation)> {
         let (set, context) = self.replica_set(&standby.service, now)?;
         let confirms = set.is_streaming(&context, standby.index) && !set.is_read_only(standby.index);
-        let primary = set.primary().filter(|_| confirms)?;
+        if !confirms {
+            return None;
+        }
+
+        let primary = set.primary()?;
         let node = self.nodes.get(&set.members.get(&primary.member)?.node?)?;
         let is_reachable = self.session_of(node.id).is_some_and(|session| session.agent_gone.is_none());
         (is_reachable && !node.maintenance && node.is_shutting_down(now))

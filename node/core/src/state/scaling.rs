@@ -46,9 +46,9 @@ impl State {
             let mode = Mode::Promotable(replication.with_count(present.count));
             return Cow::Owned(ServiceSpec { mode, ..spec.clone() });
         }
-        let (Some(scale), Mode::Replicated { count: declared }) = (&spec.scale, spec.mode) else {
-            return Cow::Borrowed(spec);
-        };
+        let Some(scale) = &spec.scale else { return Cow::Borrowed(spec) };
+        let Mode::Replicated { count: declared } = spec.mode else { return Cow::Borrowed(spec) };
+
         let known =
             self.services.get(&spec.name).map(|service| (service.spec.mode, service.is_scaling_paused));
         let count = match known {
@@ -70,7 +70,8 @@ impl State {
         let mut spec = self.with_present_count(spec);
 
         // An earlier version has stored a stated default as unset. The same file is no change after an upgrade.
-        if let (Mode::Promotable(stored), Mode::Promotable(given)) = (known.spec.mode, spec.mode)
+        if let Mode::Promotable(stored) = known.spec.mode
+            && let Mode::Promotable(given) = spec.mode
             && stored.confirmations == Confirmations::Unset
         {
             spec.to_mut().mode = Mode::Promotable(given.with_bare_number(given.confirmed_by()));

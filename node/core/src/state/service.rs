@@ -119,7 +119,11 @@ impl Service {
     #[must_use]
     pub fn fallback(&self) -> Option<Version<'_>> {
         let waits = self.is_rollout_waiting() || self.progress.awaits_images;
-        let made = self.progress.fallback.filter(|_| waits)?;
+        if !waits {
+            return None;
+        }
+
+        let made = self.progress.fallback?;
         let is_same_mode = |version: &Version<'_>| version.spec.mode.as_str() == self.spec.mode.as_str();
         self.former_version(made).filter(is_same_mode)
     }
@@ -127,7 +131,10 @@ impl Service {
     /// The version that new placements run if its images are available.
     #[must_use]
     pub fn next_version(&self) -> Version<'_> {
-        self.fallback().filter(|_| self.is_rollout_waiting()).unwrap_or(self.current())
+        match self.fallback() {
+            Some(fallback) if self.is_rollout_waiting() => fallback,
+            _ => self.current(),
+        }
     }
 
     fn is_rollout_waiting(&self) -> bool {

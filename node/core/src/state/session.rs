@@ -128,8 +128,11 @@ impl Session {
         let has_seen_pins = service.resolved.is_some_and(|resolved| self.looked > resolved);
         let reports_tag = Arc::ptr_eq(version.spec, &service.spec) && !has_seen_pins;
         let paths = self.lacks(version.spec).filter(|path| !matches!(path, HostPath::Image(_)));
-        let containers = version.spec.containers().filter(|_| !self.missing.is_empty());
-        paths.chain(containers.filter_map(move |container| {
+        paths.chain(version.spec.containers().filter_map(move |container| {
+            // Most hosts lack nothing, and building a reference allocates.
+            if self.missing.is_empty() {
+                return None;
+            }
             let reference = version.reference(container);
             let engine = container.engine;
             self.missing.iter().find(|report| {

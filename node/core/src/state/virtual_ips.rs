@@ -18,7 +18,7 @@ impl State {
         let is_standby = self.replica_sets.get(name).is_some_and(|set| {
             set.primary().is_none_or(|primary| Some(primary.member) != set.member_on(node))
         });
-        let service = self.services.get(name).filter(|_| !is_standby);
+        let service = if is_standby { None } else { self.services.get(name) };
         let placements = self.slots_of(name).flat_map(|(_, slot)| &slot.placements);
         let specs = placements
             .filter(move |it| it.node == node)

@@ -17,7 +17,9 @@ impl State {
         if to >= wrong {
             return Effect::NONE;
         }
-        (self.now, self.clock_corrected) = (to, self.revision);
+        self.now = to;
+        self.clock_corrected = self.revision;
+
         // A token keeps its remaining lifetime, and an expired one stays expired.
         let valid = self.tokens.values().filter(|token| token.expires > wrong);
         let shift =

@@ -70,8 +70,11 @@ impl State {
 
     /// The revision that the rollout of `spec` falls back to. Call it before `spec` replaces the service's spec.
     pub(super) fn fallback_before(&self, spec: &ServiceSpec) -> Option<Revision> {
-        let service =
-            self.services.get(&spec.name).filter(|_| self.has_features(features::LEVEL_8_SAFE_ROLLOUTS))?;
+        if !self.has_features(features::LEVEL_8_SAFE_ROLLOUTS) {
+            return None;
+        }
+        let service = self.services.get(&spec.name)?;
+
         // A service that is vacant at the moment must not stay down for the duration of a release command.
         let has_release = |name| self.services.get(name).is_some_and(|it| it.spec.release_task().is_some());
         let is_awaited = |name| has_release(name) || (self.may_lead(name) && !spec.mode.is_promotable());
@@ -88,19 +91,23 @@ impl State {
     pub(super) fn unfinished_fallback(&self, service: &Service) -> Option<Revision> {
         let mut placed = self.active_placements(&service.spec.name);
         let waits = service.is_paused() || service.awaits_release();
-        service.progress.fallback.filter(|_| waits || placed.any(|p| service.runs_former(p)))
+        let fallback = service.progress.fallback?;
+        let is_unfinished = waits || placed.any(|placement| service.runs_former(placement));
+        is_unfinished.then_some(fallback)
     }
 
     /// Records the fallback of a rollout that has just begun.
     pub(super) fn set_fallback(&mut self, name: &ServiceName, fallback: Option<Revision>) {
-        let Some(service) = self.services.get(name).filter(|_| fallback.is_some()) else { return };
+        let Some(made) = fallback else { return };
+        let Some(service) = self.services.get(name) else { return };
+
         let instances = match service.spec.mode {
             Mode::Exclusive | Mode::Job => 1,
             Mode::Replicated { count } => count,
             Mode::Promotable(_) => u32::try_from(service.spec.member_count()).unwrap_or(u32::MAX),
             Mode::Everywhere => u32::try_from(self.slots_of(name).count()).unwrap_or(u32::MAX),
         };
-        let old = fallback.and_then(|made| service.former_version(made));
+        let old = service.former_version(made);
         let awaits_images = self.has_features(features::LEVEL_16_IMAGE_FALLBACK)
             && service.job.is_none()
             && old.is_some_and(|old| self.needs_new_images(service, old) || self.adds_volume(service, old));
@@ -129,9 +136,11 @@ impl State {
     /// Forgets the failure that was just recorded if the slot runs another version next. It would keep that version off the host
     /// where it ran before, and could put it next to another instance that holds the same port.
     pub(super) fn forget_failure_of_other_version(&mut self, slot: &SlotId, failed: &Placement) {
-        let service =
-            self.services.get(&slot.service).filter(|_| self.has_features(features::LEVEL_8_SAFE_ROLLOUTS));
-        let Some(service) = service else { return };
+        if !self.has_features(features::LEVEL_8_SAFE_ROLLOUTS) {
+            return;
+        }
+        let Some(service) = self.services.get(&slot.service) else { return };
+
         let next = self.fallback_for(service, slot).unwrap_or(service.current());
         if service.declaration_of(failed).needs_rollout(next.spec)
             && let Some(entry) = self.slots.get_mut(slot)

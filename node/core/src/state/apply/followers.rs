@@ -2,6 +2,7 @@
 //! theirs, and are reverted with them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::event::Event;
 use crate::id::{Revision, ServiceName};
@@ -70,11 +71,15 @@ impl State {
         let Some(service) = self.services.get(name).cloned() else { return };
         let Some(wait) = &service.progress.release else { return };
         for leader in &wait.updates {
-            let other = self.services.get(leader).filter(|other| !other.removing).cloned();
-            let Some(other) = other.filter(|_| service.spec.placement.after.contains(leader)) else {
-                self.stop_waiting_for(name, leader);
-                continue;
+            let is_followed = service.spec.placement.after.contains(leader);
+            let other = match self.services.get(leader) {
+                Some(other) if is_followed && !other.removing => Arc::clone(other),
+                _ => {
+                    self.stop_waiting_for(name, leader);
+                    continue;
+                }
             };
+
             // The leader may have withdrawn the version that this one belongs to, so an operator must decide.
             if self.services.get(name).is_some_and(|service| service.is_paused()) {
                 continue;

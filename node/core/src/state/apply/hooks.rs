@@ -26,7 +26,9 @@ impl State {
                 }
                 let is_current = |hook: &&Hook| hook.created == *created && hook.cursor <= *cursor;
                 let Some(known) = self.hooks.get(name).filter(is_current) else { return Ok(Effect::NONE) };
-                if let Some(why) = gave_up.as_ref().filter(|_| known.cursor < *cursor) {
+                if known.cursor < *cursor
+                    && let Some(why) = gave_up
+                {
                     events.push(self.hook_event(EventKind::HookAbandoned, name, &format!("gave up: {why}")));
                 }
                 let last_delivery = known.last_delivery.max(*last_delivery);

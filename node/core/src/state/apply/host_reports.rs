@@ -39,7 +39,10 @@ impl State {
             });
         }
         // Older agents do not store the links.
-        report.down_links.take_if(|_| !self.has_features(features::LEVEL_9_LINK_REPORTS));
+        if !self.has_features(features::LEVEL_9_LINK_REPORTS) {
+            report.down_links = None;
+        }
+
         let report = &Arc::new(report);
         let node = self.nodes.get_mut(&id).ok_or_else(|| Refusal::NoSuchNode(format!("#{id}")))?;
         let before = std::mem::replace(&mut node.report, Arc::clone(report));

@@ -214,7 +214,8 @@ impl State {
             )));
         }
         Ok(self.change_host(host, |managed| {
-            (managed.next_order, managed.is_renewal_requested) = (Timestamp(0), true)
+            managed.next_order = Timestamp(0);
+            managed.is_renewal_requested = true;
         }))
     }
 

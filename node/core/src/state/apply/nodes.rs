@@ -42,13 +42,13 @@ impl State {
         // After a disaster recovery, a replacement for a host that is off inherits its node and labels.
         let old = self.restore.as_ref().and_then(|restore| restore.hosts.get(&add.name));
         let is_off = old.is_some_and(|host| host.status == OldHostStatus::ConfirmedOff);
-        let id = match self.vacated_node(&add.name).filter(|_| is_off) {
-            Some(id) => {
+        let id = match self.vacated_node(&add.name) {
+            Some(id) if is_off => {
                 self.take_over_node(id, add, events)?;
                 self.unpin_from(id);
                 id
             }
-            None => self.add_new_node(add, events)?,
+            _ => self.add_new_node(add, events)?,
         };
         Ok(Effect::TOPOLOGY.with(ReplyValue::Node(id)))
     }

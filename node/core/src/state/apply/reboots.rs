@@ -23,7 +23,7 @@ impl State {
             return Ok(Effect::NONE);
         }
         let obstacles = self.reboot_obstacles(now);
-        let obstacle = self.reboot_obstacle(&obstacles, node, now).filter(|_| !options.force);
+        let obstacle = if options.force { None } else { self.reboot_obstacle(&obstacles, node, now) };
         let name = node.name.clone();
         let guard_boot = self.guard_boot_of(id);
         let record = |stage| Some(Reboot { stage, since: now, guard_boot });

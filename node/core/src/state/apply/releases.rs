@@ -216,14 +216,19 @@ impl State {
         let is_named = |other: &ServiceName| other == name || service.spec.placement.after.contains(other);
         if !wait.services.iter().all(is_named) {
             self.edit_release_wait(name, |wait| wait.services.retain(is_named));
-            if let Ok(service) = self.existing_service_mut(name) {
-                service.progress.halt.take_if(|_| !wait.services.contains(name));
+            if let Ok(service) = self.existing_service_mut(name)
+                && !wait.services.contains(name)
+            {
+                service.progress.halt = None;
             }
         }
+
         let is_pending = |other: &Arc<Service>| other.awaits_own_release() && !other.is_paused();
         let mut others = wait.services.iter().filter(|other| *other != name && is_named(other));
         let failed = others.find(|other| !self.services.get(*other).is_some_and(is_pending));
-        if let Some(other) = failed.filter(|_| self.services.get(name).is_some_and(|it| !it.is_paused())) {
+        if let Some(other) = failed
+            && self.services.get(name).is_some_and(|it| !it.is_paused())
+        {
             self.halt_rollout(
                 name,
                 format!("the release command of {other} has not succeeded"),

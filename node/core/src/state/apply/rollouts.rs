@@ -32,8 +32,11 @@ impl State {
     /// The placement revision of the oldest instance that already runs the tasks of `spec`, and so needs no restart. Also `None`
     /// if the version of a newer instance is unknown.
     pub(super) fn runs_since(&self, spec: &ServiceSpec) -> Option<Revision> {
-        let service =
-            self.services.get(&spec.name).filter(|_| self.has_features(features::LEVEL_5_HOST_PROBES))?;
+        if !self.has_features(features::LEVEL_5_HOST_PROBES) {
+            return None;
+        }
+        let service = self.services.get(&spec.name)?;
+
         let current = self.slots_of(&spec.name).filter_map(|(_, slot)| slot.current());
         let (same, others): (Vec<_>, Vec<_>) = current
             .map(|p| (p.started(), service.kept(p.made)))
@@ -47,17 +50,20 @@ impl State {
     fn restart_of(&self, service: &Service, spec: &ServiceSpec) -> Revision {
         let left = service.former.iter().rfind(|former| former.spec.needs_rollout(&service.spec));
         let is_left = left.is_some_and(|left| !left.spec.needs_rollout(spec));
-        let leaves =
-            service.progress.leaves.filter(|_| is_left && self.has_features(features::LEVEL_5_HOST_PROBES));
-        leaves.unwrap_or_default()
+        if is_left && self.has_features(features::LEVEL_5_HOST_PROBES) {
+            service.progress.leaves.unwrap_or_default()
+        } else {
+            Revision::default()
+        }
     }
 
     /// Whether a new instance is on trial, so that its outcome decides whether the rollout continues. It is if it replaces an
     /// outdated instance, or fills a vacant slot (`None`) during a rollout.
     pub(super) fn is_trial(&self, service: &ServiceName, replaced: Option<&Placement>) -> bool {
-        let declared =
-            self.services.get(service).filter(|_| self.has_features(features::LEVEL_4_TASK_OPTIONS));
-        declared.is_some_and(|service| match replaced {
+        if !self.has_features(features::LEVEL_4_TASK_OPTIONS) {
+            return false;
+        }
+        self.services.get(service).is_some_and(|service| match replaced {
             Some(replaced) => service.is_outdated(replaced),
             None => self.has_outdated(service),
         })

@@ -52,9 +52,11 @@ impl State {
         reason: &str,
         events: &mut Vec<Event>,
     ) -> Effect {
-        let Some(service) = self.existing_service_mut(name).ok().filter(|_| from != to) else {
+        if from == to {
             return Effect::NONE;
-        };
+        }
+        let Ok(service) = self.existing_service_mut(name) else { return Effect::NONE };
+
         // `declared` stays, so that `apply --if-revision` fails only after a change by an operator.
         Arc::make_mut(&mut service.spec).mode = Mode::Replicated { count: to };
         let message = format!("service {name} was scaled automatically from {from} to {to}: {reason}");

@@ -183,16 +183,19 @@ impl State {
         service.made = made;
         service.progress.fallback = unfinished;
         let fallback = if rollout { fallback } else { unfinished };
-        let unreleased = service.progress.release.take_if(|_| rollout);
+        let unreleased = if rollout { service.progress.release.take() } else { None };
         service.forget_unreleased(unreleased.as_ref());
         // The instances have seen nothing of a version that never started, so the new rollout leaves the one before it.
-        let leaves = unreleased.map(|_| service.progress.leaves.filter(|_| runs_since.is_none()));
+        let leaves = if runs_since.is_none() { service.progress.leaves } else { None };
+
         self.forget_former(&name, fallback);
         self.follow_job_spec(&name, Some(&before));
         self.follow_pinned_spec(&name);
         if rollout {
             self.begin_rollout(&name, runs_since, true);
-            if let Some((leaves, service)) = leaves.zip(self.existing_service_mut(&name).ok()) {
+            if unreleased.is_some()
+                && let Ok(service) = self.existing_service_mut(&name)
+            {
                 service.progress.leaves = leaves;
             }
             self.set_fallback(&name, fallback);
@@ -205,10 +208,12 @@ impl State {
     /// dropped last, because their instances would then appear to run the current one. The rollout's `fallback` counts as
     /// running.
     fn forget_former(&mut self, name: &ServiceName, fallback: Option<Revision>) {
-        let spares = self.has_features(features::LEVEL_5_HOST_PROBES);
-        let placements = self.slots_of(name).filter(|_| spares).flat_map(|(_, slot)| &slot.placements);
-        let running: BTreeSet<Revision> =
-            placements.map(|p| p.made).filter(|made| made.0 > 0).chain(fallback).collect();
+        let mut running: BTreeSet<Revision> = fallback.into_iter().collect();
+        if self.has_features(features::LEVEL_5_HOST_PROBES) {
+            let placements = self.slots_of(name).flat_map(|(_, slot)| &slot.placements);
+            running.extend(placements.map(|placement| placement.made).filter(|made| made.0 > 0));
+        }
+
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return };
         if service.former.len() > KEPT_DECLARATIONS {
             let former = service.former.iter().enumerate();
@@ -311,7 +316,9 @@ impl State {
         // A restart in the middle of an update neither approves the canaries nor removes the fallback version.
         if let Some(mut progress) = unfinished {
             // Nor does it repeat a release command that has failed.
-            progress.halt.take_if(|_| progress.release.is_none());
+            if progress.release.is_none() {
+                progress.halt = None;
+            }
             progress.evidence = Evidence::Absent;
             progress.failed = None;
             self.existing_service_mut(name)?.progress = progress;

@@ -125,7 +125,12 @@ fn operation_in_progress(state: &State, now: Timestamp) -> Option<String> {
         return Some(format!("the switchover of {name} is not finished"));
     }
     state.slots_with_services().find_map(|(service, id, slot)| {
-        let (service, placement) = service.zip(slot.current()).filter(|_| state.wants(id))?;
+        let service = service?;
+        let placement = slot.current()?;
+        if !state.wants(id) {
+            return None;
+        }
+
         let is_on_trial =
             service.is_on_trial(placement, now) && placement.observed.state != InstanceState::Stopped;
         if service.is_outdated(placement) || is_on_trial {
@@ -163,7 +168,7 @@ fn no_target(slot: &SlotId, from: &str) -> String {
 }
 
 fn plan_instance(state: &State, slot: &SlotId, now: Timestamp) -> Result<DrillPlan, String> {
-    let current = state.slots.get(slot).and_then(Slot::current).filter(|_| state.wants(slot));
+    let current = if state.wants(slot) { state.slots.get(slot).and_then(Slot::current) } else { None };
     let (service, placement) = state
         .services
         .get(&slot.service)
@@ -263,7 +268,6 @@ fn is_outage(state: &State, item: &Item, lost: &str) -> bool {
 /// Returns the instance if it runs on another node than `lost` and would be left without a node.
 fn displaced<'a>(item: &'a Item, lost: &str) -> Option<&'a SlotId> {
     let is_elsewhere = item.node.as_deref().is_some_and(|node| node != lost);
-    item.instance
-        .as_ref()
-        .filter(|_| is_elsewhere && matches!(item.action, ItemAction::Unplaced | ItemAction::Stop))
+    let loses_node = matches!(item.action, ItemAction::Unplaced | ItemAction::Stop);
+    if is_elsewhere && loses_node { item.instance.as_ref() } else { None }
 }

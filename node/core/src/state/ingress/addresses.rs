@@ -58,13 +58,20 @@ impl State {
     /// The cause for which a neighbour cannot connect to a port of a node's ingress, unless another one can.
     #[must_use]
     pub fn closed_ingress_port(&self, node: NodeId) -> Option<&str> {
-        let own = &self.nodes.get(&node).filter(|_| self.reports_probes(node))?.report.probes;
+        if !self.reports_probes(node) {
+            return None;
+        }
+
+        let own = &self.nodes.get(&node)?.report.probes;
         let of_host = || own.keys().take_while(|probe| probe.service.is_none());
         kind::INGRESS_PORTS.into_iter().find_map(|port| {
             let peers = of_host().filter(|probe| probe.kind == port).filter_map(|probe| probe.peer);
             let inbound: Vec<&Outcome> =
                 peers.filter_map(|peer| self.probe(peer, &Probe::of_host(port).to(node))).collect();
-            inbound.first().copied().filter(|_| !inbound.contains(&&Outcome::Passed))?.failure()
+            if inbound.contains(&&Outcome::Passed) {
+                return None;
+            }
+            inbound.first()?.failure()
         })
     }
 

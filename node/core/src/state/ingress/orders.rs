@@ -118,9 +118,11 @@ impl State {
     /// expire.
     pub(in crate::state) fn backoff_of(&self, host: &Host, attempt: u32) -> Duration {
         let index = usize::try_from(attempt).unwrap_or(usize::MAX).checked_sub(BACKOFF_SECONDS.len() + 1);
-        let Some(index) = index.filter(|_| self.has_features(features::LEVEL_15_CERTIFICATES)) else {
-            return backoff(attempt);
+        let index = match index {
+            Some(index) if self.has_features(features::LEVEL_15_CERTIFICATES) => index,
+            _ => return backoff(attempt),
         };
+
         let [.., longest] = SLOW_BACKOFF_HOURS;
         let slow = Duration::from_secs(3600 * SLOW_BACKOFF_HOURS.get(index).copied().unwrap_or(longest));
         let valid = self.trusted_certificate(host).filter(|issued| self.now < issued.not_after);

@@ -184,8 +184,10 @@ impl IngressSettings {
             "acme.eab_key_id" => self.eab_key_id = text(is_word, "one word of at most 254 characters")?,
             "acme.eab_secret" => self.eab_secret = secret(key, value)?,
             "acme.email" => {
-                let parts = value.split_once('@').filter(|_| is_word && !value.contains([',', '?', ':']));
-                let is_address = parts.is_some_and(|(user, domain)| !user.is_empty() && domain.contains('.'));
+                let is_plain = is_word && !value.contains([',', '?', ':']);
+                let parts = value.split_once('@');
+                let is_address =
+                    is_plain && parts.is_some_and(|(user, domain)| !user.is_empty() && domain.contains('.'));
                 self.email = text(is_address, "one address, such as ops@example.com")?;
             }
             "ingress.require" => self.require = conditions(value)?,

@@ -56,11 +56,8 @@ impl State {
     }
 
     fn revocable_certificate(&self, host: &Host) -> Result<&Issued, String> {
-        let managed = self
-            .ingress
-            .hosts
-            .get(host)
-            .filter(|_| self.certificate_of(host, &CertificateSource::Acme).is_some());
+        let is_ordered = self.certificate_of(host, &CertificateSource::Acme).is_some();
+        let managed = if is_ordered { self.ingress.hosts.get(host) } else { None };
         let directory = self.ingress.settings.directory();
         let reaches_any_ca = self.has_features(features::LEVEL_18_REVOCATION);
         match managed.and_then(|managed| managed.certificate.as_ref()) {

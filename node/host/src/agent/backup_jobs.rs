@@ -34,14 +34,17 @@ pub(super) fn watch(
     let node = options.node;
     let name = options.node_name.clone();
     let connector = Arc::clone(&options.guard);
+
     Box::pin(async move {
         let mut links = BTreeMap::new();
         while local.changed().await.is_ok() {
             let instances = Arc::clone(&local.borrow_and_update());
             let state = Arc::clone(&state.borrow());
+
+            // The links that remain in `previous` are aborted, because their jobs no longer run.
             let mut previous = std::mem::take(&mut links);
             for instance in instances.iter() {
-                let Some((id, pid, kind)) = running_job(&state, instance) else { continue };
+                let Some(RunningJob { id, pid, kind }) = running_job(&state, instance) else { continue };
                 let generation = instance.generation;
                 let link = previous.remove(&(generation, pid)).unwrap_or_else(|| {
                     let names = Socket::Backup.candidates(cluster, name.as_str(), &id, generation);
@@ -61,13 +64,21 @@ pub(super) fn watch(
     })
 }
 
-/// The task, the process and the kind of a generated job.
-fn running_job(state: &State, instance: &LocalInstance) -> Option<(TaskId, i32, JobKind)> {
+/// The running task of a generated job.
+struct RunningJob {
+    id: TaskId,
+    pid: i32,
+    kind: JobKind,
+}
+
+fn running_job(state: &State, instance: &LocalInstance) -> Option<RunningJob> {
     let (_, kind) = state.data_backups.jobs.get(&instance.slot.service)?;
     let tasks = &state.services.get(&instance.slot.service)?.spec.tasks;
     let task = tasks.iter().find(|task| crate::driver::backup::is_job(task))?;
     let (_, pid) = instance.pids.iter().find(|(name, _)| *name == task.name)?;
-    Some((TaskId { slot: instance.slot.clone(), task: task.name.clone() }, *pid, *kind))
+
+    let id = TaskId { slot: instance.slot.clone(), task: task.name.clone() };
+    Some(RunningJob { id, pid: *pid, kind: *kind })
 }
 
 struct Link {
@@ -93,9 +104,11 @@ impl Link {
         loop {
             let report = connection.receive().await?;
             let has_ended = matches!(report, JobReport::Ended(_));
+            // Only a restore has its progress recorded.
             if !has_ended && self.kind != JobKind::Restore {
                 continue;
             }
+
             let command = RepositoryCommand::Report {
                 node: self.node,
                 job: self.job.clone(),
@@ -107,6 +120,7 @@ impl Link {
                 Err(SubmitError::Refused(refusal)) => Err(refusal.to_string()),
                 Err(error @ SubmitError::Unavailable(_)) => return Err(io::Error::other(error)),
             };
+
             if has_ended {
                 return connection.send(&receipt).await;
             }

@@ -47,6 +47,14 @@ const REVOKE_TIME: Duration = Duration::from_secs(30);
 const FORGET_TIME: Duration = Duration::from_secs(5);
 const RECORD_TIME: Duration = Duration::from_secs(5);
 
+/// The parts of a state whose change makes the loop derive the desired state of every slot again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct StateKey {
+    topology: Revision,
+    is_paused: bool,
+    is_held: bool,
+}
+
 /// The state and dependencies of the loop.
 pub(super) struct Reconciler {
     pub node: NodeId,
@@ -64,8 +72,8 @@ pub(super) struct Reconciler {
     pub unknown: watch::Sender<Vec<SlotId>>,
     pub instances: BTreeMap<SlotId, Instance>,
     pub steps: JoinSet<(SlotId, Generation, StepResult)>,
-    /// The last state that was compared: its topology, and whether it was paused or held.
-    pub seen: Option<(Revision, bool, bool)>,
+    /// The last state that was compared.
+    pub seen: Option<StateKey>,
     pub outages: Outages,
     pub unclean: mpsc::Receiver<Unclean>,
     pub links: Links,
@@ -79,9 +87,11 @@ impl Reconciler {
     pub async fn run(mut self) {
         networks::remove_unused();
         let mut concerned = self.take_state();
+
         loop {
             self.advance(&concerned);
             concerned.clear();
+
             let wake = self.instances.values().filter_map(Instance::wake).min();
             tokio::select! {
                 biased;
@@ -100,15 +110,7 @@ impl Reconciler {
                     Ok(()) => concerned = self.take_state(),
                     Err(_) => return,
                 },
-                Some(report) = self.health_reports.recv() => {
-                    if let Verdict::CutOff(remaining) = report.verdict {
-                        self.outages.take_unrenewed_lease(remaining, clock::monotonic());
-                    }
-                    if let Some(instance) = self.instances.get_mut(&report.id.slot) {
-                        instance.take_health(&report, clock::monotonic());
-                        concerned.insert(report.id.slot);
-                    }
-                }
+                Some(report) = self.health_reports.recv() => concerned = self.take_health(report),
                 Some((runner, report)) = self.replica_reports.recv() => {
                     if let Some(instance) = self.instances.get_mut(&runner.id.slot) {
                         concerned.insert(runner.id.slot.clone());
@@ -121,34 +123,57 @@ impl Reconciler {
                         concerned.insert(slot);
                     }
                 }
-                Some(unclean) = self.unclean.recv() => {
-                    for (slot, instance) in &mut self.instances {
-                        if instance.take_unclean(unclean.get(slot)) {
-                            concerned.insert(slot.clone());
-                        }
-                    }
-                }
+                Some(unclean) = self.unclean.recv() => concerned = self.take_unclean(&unclean),
                 () = sleep_until(wake) => {
                     let now = clock::monotonic();
-                    let due = self.instances.iter().filter(|(_, i)| i.wake().is_some_and(|at| at <= now));
-                    concerned = due.map(|(slot, _)| slot.clone()).collect();
+                    concerned = self.slots_where(|instance| instance.wake().is_some_and(|at| at <= now));
                 }
             }
         }
     }
 
+    fn slots_where(&self, predicate: impl Fn(&Instance) -> bool) -> BTreeSet<SlotId> {
+        let matching = self.instances.iter().filter(|(_, instance)| predicate(instance));
+        matching.map(|(slot, _)| slot.clone()).collect()
+    }
+
+    fn take_health(&mut self, report: HealthReport) -> BTreeSet<SlotId> {
+        if let Verdict::CutOff(remaining) = report.verdict {
+            self.outages.take_unrenewed_lease(remaining, clock::monotonic());
+        }
+
+        let Some(instance) = self.instances.get_mut(&report.id.slot) else { return BTreeSet::new() };
+        instance.take_health(&report, clock::monotonic());
+        BTreeSet::from([report.id.slot])
+    }
+
+    fn take_unclean(&mut self, unclean: &Unclean) -> BTreeSet<SlotId> {
+        let mut concerned = BTreeSet::new();
+        for (slot, instance) in &mut self.instances {
+            if instance.take_unclean(unclean.get(slot)) {
+                concerned.insert(slot.clone());
+            }
+        }
+        concerned
+    }
+
     /// Compares the placements on this node with each instance's previous desired state.
     fn take_state(&mut self) -> BTreeSet<SlotId> {
         let state = Arc::clone(&self.state.borrow_and_update());
-        let seen = (state.topology, state.pause.is_some(), state.is_held());
         self.outages.take_failovers(state.changing_primaries(), clock::monotonic());
-        // Their turn depends on the reports of other instances, which are no change of the topology.
-        let unhealthy = self.instances.iter().filter(|(_, instance)| instance.awaits_restart());
-        let mut concerned: BTreeSet<_> = unhealthy.map(|(slot, _)| slot.clone()).collect();
-        if self.seen.replace(seen) == Some(seen) {
+
+        // The turn of an unhealthy instance depends on the reports of other instances, which are no change of the topology.
+        let mut concerned = self.slots_where(Instance::awaits_restart);
+
+        let key =
+            StateKey { topology: state.topology, is_paused: state.pause.is_some(), is_held: state.is_held() };
+        if self.seen == Some(key) {
             return concerned;
         }
+        self.seen = Some(key);
+
         self.drainer.released_ports.take_state(&state, self.node, clock::monotonic());
+
         let placed: BTreeMap<_, _> = state.placements_on(self.node).collect();
         let boot = self.view.borrow().boot;
         for slot in placed.keys() {
@@ -156,6 +181,7 @@ impl Reconciler {
                 self.instances.insert((*slot).clone(), Instance::new((*slot).clone(), boot));
             }
         }
+
         for (slot, instance) in &mut self.instances {
             if instance.take_state(Wanted::new(&state, slot, placed.get(slot).copied())) {
                 concerned.insert(slot.clone());
@@ -179,14 +205,17 @@ impl Reconciler {
     fn take_welcome(&mut self, welcome: &Welcome) -> BTreeSet<SlotId> {
         self.view.send_replace(GuardView::of(welcome));
         self.outages.take_lease(welcome.lease.phase, clock::monotonic());
+
         let mut by_slot: BTreeMap<SlotId, Vec<TaskReport>> = BTreeMap::new();
         // The load balancer and the writers of files run in slots of their own.
         for report in welcome.tasks.iter().filter(|report| report.slot.index != u64::MAX) {
             by_slot.entry(report.slot.clone()).or_default().push(report.clone());
         }
+        // An instance must also learn that the guard has no task for it.
         for slot in self.instances.keys() {
             by_slot.entry(slot.clone()).or_default();
         }
+
         let state = Arc::clone(&self.state.borrow());
         let now = clock::monotonic();
         for (slot, reports) in &by_slot {
@@ -231,9 +260,11 @@ impl Reconciler {
         if concerned.is_empty() {
             return;
         }
+
         let view = self.view.borrow().clone();
         for slot in concerned {
             let Some(instance) = self.instances.get_mut(slot) else { continue };
+
             if instance.awaits_restart() {
                 let holds = Holds {
                     network_until: self.outages.network_until(),
@@ -245,16 +276,20 @@ impl Reconciler {
             if let Some(until) = self.outages.failover_until() {
                 instance.take_primary_change(until, clock::monotonic());
             }
+
             let next = instance.next(clock::monotonic(), &view, &self.node_name);
+
             instance.watch_health(&mut self.health);
             self.links.keep(slot, instance.runner(), instance.is_suspended());
             self.drainer.keep(slot, instance.drain_subject());
+
             if let Some(command) = instance.primary_exit(self.node, &view) {
                 self.reporter.report(Report::PrimaryExited(slot.clone(), Box::new(command)));
             }
             if let Some(report) = instance.report(self.node) {
                 self.reporter.report(report);
             }
+
             match next {
                 Next::Wait => {}
                 Next::Do(generation, step) => self.begin(slot.clone(), generation, step),
@@ -264,6 +299,7 @@ impl Reconciler {
                 }
             }
         }
+
         let local = self.instances.values().filter_map(Instance::local).collect();
         self.local.send_replace(Arc::new(local));
         let spared = self.instances.iter().filter(|(_, instance)| instance.is_spared());
@@ -282,17 +318,22 @@ impl Reconciler {
         let driver = Arc::clone(&self.driver);
         let guard = self.guard.clone();
         let paths = self.paths.clone();
+
         if matches!(step, Step::RevokeAttempt) {
             prune_logs(&self.data_dir, &slot);
         }
-        let not_before =
-            matches!(step, Step::Start(_)).then(|| self.ports_free_at(&slot, generation)).flatten();
+
+        let not_before = match step {
+            Step::Start(_) => self.ports_free_at(&slot, generation),
+            _ => None,
+        };
         let explained = if let Step::Explain { task, .. } = &step {
             let id = TaskId { slot: slot.clone(), task: task.clone() };
             running_order::of(&self.state.borrow(), &id, generation, &self.node_name)
         } else {
             None
         };
+
         self.steps.spawn(async move {
             if let Some(at) = not_before {
                 tracing::info!(instance = %slot, "the start waits until no load balancer uses its ports for another service");
@@ -317,24 +358,7 @@ async fn perform(
     match step {
         Step::Start(order) => {
             let task = order.id.task.clone();
-            if let Err(error) = paths.check(&order).await {
-                return StepResult::Start(task, Err(DriverError::NoPath(error)));
-            }
-            let session = order.session;
-            let is_database = order.spec.is_replicated();
-            let result = driver.start(*order).await;
-            if is_database && result.is_ok() {
-                // A new run is a standby, which outlives the lease. No directive reaches it before this step has finished.
-                let request = Request::SetPrimary { slot: slot.clone(), session, primary: false };
-                if let Err(error) = guard.order(request, FORGET_TIME).await {
-                    tracing::debug!(instance = %slot, "the standby remains bound to the lease: {error}");
-                }
-            }
-            if matches!(result, Err(DriverError::Busy(_))) {
-                // The guard runs a task that this agent does not know. Reconnecting makes the guard report all tasks again.
-                guard.reconnect().await;
-            }
-            StepResult::Start(task, result)
+            StepResult::Start(task, start_task(slot, order, driver, guard, paths).await)
         }
         Step::Stop { task, grace } => {
             let id = TaskId { slot: slot.clone(), task: task.clone() };
@@ -362,11 +386,12 @@ async fn perform(
             StepResult::Revoke(result)
         }
         Step::Attempt(order) => {
-            StepResult::Attempt(match guard.call(Request::Attempt(order), RECORD_TIME).await {
+            let record = match guard.call(Request::Attempt(order), RECORD_TIME).await {
                 Ok(Reply::Attempt(record)) => Ok(record),
                 Ok(_) => Err(GuardError::Unexpected),
                 Err(error) => Err(error),
-            })
+            };
+            StepResult::Attempt(record)
         }
         Step::RevokeAttempt => {
             let request = Request::Revoke { slot: slot.clone(), generation };
@@ -375,14 +400,41 @@ async fn perform(
     }
 }
 
+async fn start_task(
+    slot: &SlotId,
+    order: Box<StartOrder>,
+    driver: &dyn Driver,
+    guard: &GuardLink,
+    paths: &HostPaths,
+) -> Result<(), DriverError> {
+    paths.check(&order).await.map_err(DriverError::NoPath)?;
+
+    let session = order.session;
+    let is_database = order.spec.is_replicated();
+    let result = driver.start(*order).await;
+
+    if is_database && result.is_ok() {
+        // A new run is a standby, which outlives the lease. No directive reaches it before this step has finished.
+        let request = Request::SetPrimary { slot: slot.clone(), session, primary: false };
+        if let Err(error) = guard.order(request, FORGET_TIME).await {
+            tracing::debug!(instance = %slot, "the standby remains bound to the lease: {error}");
+        }
+    }
+
+    if matches!(result, Err(DriverError::Busy(_))) {
+        // The guard runs a task that this agent does not know. Reconnecting makes the guard report all tasks again.
+        guard.reconnect().await;
+    }
+    result
+}
+
 /// Deletes the logs of a job's old attempts. Nothing waits for the disk.
 fn prune_logs(data_dir: &Path, slot: &SlotId) {
     let directory = task_logs::log_dir(data_dir, slot);
     let slot = slot.clone();
     tokio::spawn(async move {
-        if let Ok(Err(error)) =
-            muster_base::blocking::run(move || task_logs::attempts::prune(&directory)).await
-        {
+        let pruned = muster_base::blocking::run(move || task_logs::attempts::prune(&directory)).await;
+        if let Ok(Err(error)) = pruned {
             tracing::warn!(instance = %slot, %error, "cannot delete the logs of old runs");
         }
     });

@@ -89,7 +89,14 @@ struct Shared {
 /// The links to all runners of this host.
 pub(super) struct Links {
     shared: Shared,
-    links: BTreeMap<SlotId, (Runner, watch::Sender<bool>, AbortOnDropHandle<()>)>,
+    links: BTreeMap<SlotId, LinkHandle>,
+}
+
+/// Controls a running [`Link`], which ends when this value is dropped.
+struct LinkHandle {
+    runner: Runner,
+    is_suspended: watch::Sender<bool>,
+    _task: AbortOnDropHandle<()>,
 }
 
 impl Links {
@@ -115,28 +122,30 @@ impl Links {
             findings: Findings::new(&options.problems),
             data_sizes: DataSizes::default(),
         };
+
         let data_sizes = shared.data_sizes.clone();
         (Self { shared, links: BTreeMap::new() }, receiver, data_sizes)
     }
 
     /// Keeps a link to a slot's runner, or to none. `is_suspended`: the runner may be frozen.
     pub fn keep(&mut self, slot: &SlotId, runner: Option<Runner>, is_suspended: bool) {
-        if let Some((known, sender, _)) = self.links.get(slot)
-            && Some(known) == runner.as_ref()
+        if let Some(handle) = self.links.get(slot)
+            && runner.as_ref() == Some(&handle.runner)
         {
-            sender.send_if_modified(|old| std::mem::replace(old, is_suspended) != is_suspended);
+            handle.is_suspended.send_if_modified(|old| std::mem::replace(old, is_suspended) != is_suspended);
             return;
         }
+
         if self.links.remove(slot).is_some() {
             self.shared.data_sizes.send_if_modified(|sizes| sizes.remove(slot).is_some());
         }
-        if let Some(runner) = runner {
-            let (sender, is_suspended) = watch::channel(is_suspended);
-            let silence = Silence::new(is_suspended, clock::monotonic());
-            let link = Link { shared: self.shared.clone(), runner: runner.clone(), silence };
-            self.links
-                .insert(slot.clone(), (runner, sender, AbortOnDropHandle::new(tokio::spawn(link.run()))));
-        }
+
+        let Some(runner) = runner else { return };
+        let (sender, receiver) = watch::channel(is_suspended);
+        let silence = Silence::new(receiver, clock::monotonic());
+        let link = Link { shared: self.shared.clone(), runner: runner.clone(), silence };
+        let task = AbortOnDropHandle::new(tokio::spawn(link.run()));
+        self.links.insert(slot.clone(), LinkHandle { runner, is_suspended: sender, _task: task });
     }
 }
 
@@ -152,11 +161,13 @@ impl Link {
         let node = self.shared.node_name.as_str();
         let names = Socket::Replica.candidates(cluster, node, &self.runner.id, self.runner.generation);
         let mut pause = CONNECT_PAUSES.first;
+
         loop {
             let error = match self.shared.connector.connect_runner(&names, self.runner.pid).await {
                 Ok(connection) => self.exchange(connection).await.unwrap_or_else(|error| error),
                 Err(error) => error,
             };
+
             if self.silence.is_too_long(clock::monotonic()) {
                 let verdict = Verdict::Unhealthy(format!(
                     "it has not reported for {} s: {error}",
@@ -166,6 +177,7 @@ impl Link {
                 let _agent_stops = self.shared.health.send(report).await;
                 self.silence.restart(clock::monotonic());
             }
+
             sleep(pause).await;
             pause = CONNECT_PAUSES.after(pause);
         }
@@ -184,38 +196,39 @@ impl Link {
     /// Runs until the connection fails.
     async fn exchange(&mut self, mut connection: Connection) -> io::Result<io::Error> {
         let mut reports = Reports::new(clock::monotonic());
-        let mut sent = None::<Directive>;
+        let mut sent: Option<Directive> = None;
         let mut recording: Fuse<BoxFuture<'static, ()>> = Fuse::terminated();
         let mut passwords = PasswordFetcher::new();
         let mut access = AccessFetcher::new();
         let mut probes = Recorder::new(&self.shared.probes);
         let findings = self.shared.findings.recorder(&self.runner);
         let deferred_until = clock::monotonic() + DEFER_TIME;
+
         loop {
             let state = Arc::clone(&self.shared.state.borrow_and_update());
             let now = clock::monotonic();
             let mut wake = reports.wake(now).unwrap_or(self.silence.deadline());
+
             if let Some(report) = reports.take_for_host(now) {
                 self.shared.reports.send((self.runner.clone(), report)).await.map_err(io::Error::other)?;
             }
+
             if sent.is_none() && now < deferred_until && self.can_wait(&state, reports.latest()) {
                 wake = wake.min(deferred_until);
             } else if let Some(mut directive) = self.directive(&state) {
                 directive.passwords = passwords.current(&self.shared, &self.runner, &state);
                 directive.repository =
                     access.current(&self.shared, &self.runner, &state, directive.lineage.as_deref());
-                let recorded = self.recorded(&state);
-                if let Some(report) =
-                    recorded.and_then(|old| reports.take_for_state(old, directive.barrier(), now))
+
+                if let Some(recorded) = self.recorded(&state)
+                    && let Some(report) = reports.take_for_state(recorded, directive.barrier(), now)
                 {
                     recording = self.record(report).fuse();
                 }
-                let is_new = |_: &&Report| {
-                    sent.as_ref().is_none_or(|sent| {
-                        Directive { revision: directive.revision, ..sent.clone() } != directive
-                    })
-                };
-                if let Some(report) = reports.latest().filter(is_new) {
+
+                if let Some(report) = reports.latest()
+                    && differs_from_sent(&directive, sent.as_ref())
+                {
                     if self.arm(&state, report, &directive, sent.as_ref()).await {
                         connection.send(&directive).await?;
                         sent = Some(directive);
@@ -224,6 +237,7 @@ impl Link {
                     }
                 }
             }
+
             tokio::select! {
                 biased;
                 received = connection.receive_report() => {
@@ -231,9 +245,10 @@ impl Link {
                     probes.replace(outcomes_of(&state, &self.runner.id.slot.service, diagnostics.probes));
                     findings.replace(&state, diagnostics.findings);
                     self.record_size(diagnostics.data_bytes);
+
                     remove_unsupported_fields(&state, &mut report);
-                    let reported = report.disk_mark.filter(|_| state.has_features(features::LEVEL_15_DISK_MARKS));
-                    report.disk_mark = DiskMark::later(self.recorded(&state).and_then(|it| it.disk_mark), reported);
+                    let recorded_mark = self.recorded(&state).and_then(|recorded| recorded.disk_mark);
+                    report.disk_mark = DiskMark::later(recorded_mark, report.disk_mark);
                     reports.receive(report, clock::monotonic());
                     self.silence.restart(clock::monotonic());
                 }
@@ -250,11 +265,14 @@ impl Link {
 
     /// Whether the runner has not examined its data yet, and no client waits for it.
     fn can_wait(&self, state: &State, report: Option<&Report>) -> bool {
+        let is_unexamined = report.is_some_and(|report| report.data == Data::Unknown);
+        if !is_unexamined {
+            return false;
+        }
+
         let slot = &self.runner.id.slot;
-        report.is_some_and(|report| report.data == Data::Unknown)
-            && state
-                .replica_set(&slot.service, state.now)
-                .is_some_and(|(set, context)| set.opens_without(&context, slot.index))
+        let Some((set, context)) = state.replica_set(&slot.service, state.now) else { return false };
+        set.opens_without(&context, slot.index)
     }
 
     /// The directive, if the state has the runner's placement.
@@ -266,8 +284,12 @@ impl Link {
     /// The member's report in the state, if the state would accept another one.
     fn recorded<'a>(&self, state: &'a State) -> Option<&'a Report> {
         let slot = &self.runner.id.slot;
-        state.slots.get(slot)?.placement(self.runner.generation)?.session?;
-        Some(&state.replica_sets.get(&slot.service)?.members.get(&slot.index)?.report)
+        let placement = state.slots.get(slot)?.placement(self.runner.generation)?;
+        // An orphaned placement has no session.
+        placement.session?;
+
+        let member = state.replica_sets.get(&slot.service)?.members.get(&slot.index)?;
+        Some(&member.report)
     }
 
     /// Submits a report, and waits until this node's state shows the result.
@@ -283,6 +305,7 @@ impl Link {
         };
         let command = Command::Promotion { service: slot.service.clone(), command };
         let instance = slot.clone();
+
         Box::pin(async move {
             match submit.submit(command).await {
                 Ok(reply) => {
@@ -314,14 +337,25 @@ impl Link {
         if is_armed || !promotes(directive) {
             return true;
         }
+
         let slot = &self.runner.id.slot;
         let Some(primary) = state.replica_sets.get(&slot.service).and_then(|set| set.primary()) else {
             return false;
         };
+
         let request = Request::SetPrimary { slot: slot.clone(), session: primary.session, primary: true };
-        let result = self.shared.guard.order(request, ORDER_TIME).await;
-        result.inspect_err(|error| tracing::debug!(instance = %slot, "not promoted yet: {error}")).is_ok()
+        if let Err(error) = self.shared.guard.order(request, ORDER_TIME).await {
+            tracing::debug!(instance = %slot, "not promoted yet: {error}");
+            return false;
+        }
+        true
     }
+}
+
+/// Whether the runner lacks this directive. A newer revision alone is no difference.
+fn differs_from_sent(directive: &Directive, sent: Option<&Directive>) -> bool {
+    let Some(sent) = sent else { return true };
+    Directive { revision: directive.revision, ..sent.clone() } != *directive
 }
 
 /// The state would drop these fields, so the report would be submitted again and again.
@@ -332,8 +366,15 @@ fn remove_unsupported_fields(state: &State, report: &mut Report) {
     if !state.has_features(features::LEVEL_15_REGIONS) {
         report.remove_level_15_times();
     }
-    report.log_bound.take_if(|_| !state.has_features(features::LEVEL_16_LOG_BOUNDS));
-    report.archive.take_if(|_| !state.has_features(features::LEVEL_17_REPOSITORY));
+    if !state.has_features(features::LEVEL_15_DISK_MARKS) {
+        report.disk_mark = None;
+    }
+    if !state.has_features(features::LEVEL_16_LOG_BOUNDS) {
+        report.log_bound = None;
+    }
+    if !state.has_features(features::LEVEL_17_REPOSITORY) {
+        report.archive = None;
+    }
     if !state.has_features(features::LEVEL_19_SAFE_RELEASES) {
         report.declared_roles = None;
         report.former_role = None;

@@ -53,16 +53,20 @@ impl ResumeReporter {
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;
                 };
+
                 let resumed = lease.suspensions.resumed;
-                let has_resumed = known.is_some_and(|(of, count)| of == boot && count < resumed);
+                let has_resumed = known
+                    .is_some_and(|(known_boot, known_count)| known_boot == boot && known_count < resumed);
                 known = Some((boot, resumed));
-                if let Some(session) = lease.session.filter(|_| has_resumed) {
+
+                if has_resumed && let Some(session) = lease.session {
                     let report = self.report(session, lease.suspensions.last_ms);
                     if tokio::time::timeout(REPORT_TIME, report).await.is_err() {
                         tracing::warn!(%session, "the suspension was not recorded: the cluster has no leader");
                     }
                 }
             }
+
             if self.view.changed().await.is_err() {
                 return;
             }

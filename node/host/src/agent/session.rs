@@ -58,34 +58,44 @@ enum Step {
 
 fn next_step(state: &State, node: NodeId, view: &GuardView) -> Step {
     let Some(boot) = view.boot else { return Step::Rest };
+
     // The guard's probes may not reach the voters, and its frozen tasks would then remain until the limit.
-    if let Some(held) = view.session.filter(|held| view.is_suspended() && held.0 <= state.revision.0)
+    if let Some(held) = view.session
+        && view.is_suspended()
+        && held.0 <= state.revision.0
         && state.session_of(node).is_none_or(|open| open.id != held)
     {
         return Step::Close(held);
     }
+
     if !state.nodes.contains_key(&node) {
         return Step::Rest;
     }
+
     let Some(session) = state.session_of(node) else {
+        // A session's ID is the revision that opened it, so a higher one shows that this host's state is behind.
         let is_newer_than_state = view.session.is_some_and(|held| held.0 > state.revision.0);
         let is_over = matches!(view.phase, LeasePhase::None | LeasePhase::Lapsed | LeasePhase::Ended);
         // The cluster refuses a session while the node is being fenced (R20).
         let is_being_fenced = state.fencing.attempts.contains_key(&node);
         return if is_over && !is_newer_than_state && !is_being_fenced { Step::Open } else { Step::Rest };
     };
+
     // The guard that held the session is gone. The session is closed by its successor's `Fenced` or by the voters' promises.
     let is_of_another_guard = session.guard_boot != boot;
     let is_noted = session.contact == Contact::Restarted;
+    // R26: a second report can prove that the guard has exited, which shortens only the wait for a lease above the TTL.
     let may_help = !is_noted || session.current_terms().may_exceed_ttl();
     if is_of_another_guard && session.contact != Contact::Heard && may_help {
         return Step::NoteRestart { session: session.id, holder: session.guard_boot, is_noted };
     }
+
     // The guard holds the session now, or held it until it ended, in which case it is about to be closed.
     let is_known_to_guard = view.session.is_some_and(|held| held >= session.id);
     if is_of_another_guard || is_known_to_guard {
         return Step::Rest;
     }
+
     match grant_of(state, session) {
         Some(grant) => Step::Grant(Box::new(SessionGrant { guard_boot: boot, grant })),
         None => Step::Rest,
@@ -94,8 +104,12 @@ fn next_step(state: &State, node: NodeId, view: &GuardView) -> Step {
 
 /// The guard reports its new phase shortly after it has accepted the grant.
 fn with_grant(view: GuardView, granted: Option<(BootId, SessionId)>) -> GuardView {
-    let own = granted.filter(|(boot, _)| view.boot == Some(*boot));
-    GuardView { session: view.session.max(own.map(|(_, session)| session)), ..view }
+    match granted {
+        Some((boot, session)) if view.boot == Some(boot) => {
+            GuardView { session: view.session.max(Some(session)), ..view }
+        }
+        Some(_) | None => view,
+    }
 }
 
 /// The grant that the guard needs to hold the session; `None` while there is no membership that could grant leases.
@@ -107,8 +121,13 @@ fn grant_of(state: &State, session: &Session) -> Option<Grant> {
         node: session.node,
         session: session.id,
     };
+
     let list = state.voter_list();
-    list.is_well_formed().then_some(Grant {
+    if !list.is_well_formed() {
+        return None;
+    }
+
+    Some(Grant {
         tenure,
         ttl_ms: session.timing.lease_ttl_ms,
         heartbeat_ms: session.timing.heartbeat_ms,
@@ -146,10 +165,27 @@ impl SessionBackoff {
 
     /// How long to wait before requesting the next session.
     fn pause(&self) -> Duration {
-        let doublings = self.0.checked_sub(2);
-        doublings
-            .map_or(Duration::ZERO, |times| Backoff::new(IN_VAIN_PAUSE, LONGEST_IN_VAIN_PAUSE).doubled(times))
+        match self.0.checked_sub(2) {
+            Some(doublings) => Backoff::new(IN_VAIN_PAUSE, LONGEST_IN_VAIN_PAUSE).doubled(doublings),
+            None => Duration::ZERO,
+        }
     }
+}
+
+/// What the keeper remembers from one step to the next.
+struct Progress {
+    /// The timeout of the next wait for the local state.
+    patience: Duration,
+    /// The latest grant that a guard has accepted.
+    granted: Option<(BootId, SessionId)>,
+    session_backoff: SessionBackoff,
+}
+
+/// The outcome of a step that did not fail.
+enum StepOutcome {
+    Done,
+    /// There is nothing to do until the state or the guard's view changes.
+    Idle,
 }
 
 /// Keeps the session of one node.
@@ -166,44 +202,22 @@ impl SessionKeeper {
     /// Runs until the sender of the state or of the view is dropped.
     pub(super) async fn run(mut self) {
         let mut backoff = BACKOFF_MIN;
-        let mut patience = CATCH_UP_TIME;
-        let mut granted: Option<(BootId, SessionId)> = None;
-        let mut session_backoff = SessionBackoff::default();
+        let mut progress =
+            Progress { patience: CATCH_UP_TIME, granted: None, session_backoff: SessionBackoff::default() };
+
         loop {
             let view = self.view.borrow_and_update().clone();
-            session_backoff.see(&view);
-            let view = with_grant(view, granted);
+            progress.session_backoff.see(&view);
+            let view = with_grant(view, progress.granted);
             let step = next_step(&self.state.borrow_and_update(), self.node, &view);
-            let outcome = match step {
-                Step::Rest => {
+
+            match self.perform(step, &mut progress).await {
+                Ok(StepOutcome::Done) => backoff = BACKOFF_MIN,
+                Ok(StepOutcome::Idle) => {
                     if !self.changed().await {
                         return;
                     }
-                    continue;
                 }
-                Step::Open => {
-                    self.hold_back(session_backoff.pause()).await;
-                    self.open(patience).await.map(|next| patience = next)
-                }
-                Step::NoteRestart { session, holder, is_noted } => {
-                    let guard_exited = self.lock.was_held_by(holder).await;
-                    if is_noted && !guard_exited {
-                        if !self.changed().await {
-                            return;
-                        }
-                        continue;
-                    }
-                    let note = LeaseCommand::NoteRestart { node: self.node, session, guard_exited };
-                    self.note(note, patience).await.map(|next| patience = next)
-                }
-                Step::Close(session) => self.close(session).await,
-                Step::Grant(grant) => self.grant(*grant).await.map(|held| {
-                    granted = Some(held);
-                    session_backoff.count();
-                }),
-            };
-            match outcome {
-                Ok(()) => backoff = BACKOFF_MIN,
                 Err(error) => {
                     tracing::debug!("session: {error}");
                     tokio::time::sleep(backoff).await;
@@ -213,6 +227,32 @@ impl SessionKeeper {
         }
     }
 
+    async fn perform(&mut self, step: Step, progress: &mut Progress) -> Result<StepOutcome, StepError> {
+        match step {
+            Step::Rest => return Ok(StepOutcome::Idle),
+            Step::Open => {
+                self.hold_back(progress.session_backoff.pause()).await;
+                progress.patience = self.open(progress.patience).await?;
+            }
+            Step::NoteRestart { session, holder, is_noted } => {
+                let guard_exited = self.lock.was_held_by(holder).await;
+                if is_noted && !guard_exited {
+                    return Ok(StepOutcome::Idle);
+                }
+
+                let note = LeaseCommand::NoteRestart { node: self.node, session, guard_exited };
+                progress.patience = self.note(note, progress.patience).await?;
+            }
+            Step::Close(session) => self.close(session).await?,
+            Step::Grant(grant) => {
+                progress.granted = Some(self.grant(*grant).await?);
+                progress.session_backoff.count();
+            }
+        }
+        Ok(StepOutcome::Done)
+    }
+
+    /// Waits until the state or the view changes. Returns `false` if a sender was dropped.
     async fn changed(&mut self) -> bool {
         tokio::select! {
             changed = self.state.changed() => changed.is_ok(),
@@ -222,16 +262,18 @@ impl SessionKeeper {
 
     /// Waits for `pause`, or until the voters or their addresses change.
     async fn hold_back(&mut self, pause: Duration) {
-        if !pause.is_zero() {
-            tracing::warn!(
-                ?pause,
-                "this host's guard cannot obtain a lease: check that heartbeats (UDP) are allowed in both directions"
-            );
-            let voters = |state: &State| (state.membership.id, state.addresses);
-            let known = voters(&self.state.borrow());
-            let moved = self.state.wait_for(|state| voters(state) != known);
-            let _is_moved = tokio::time::timeout(pause, moved).await.is_ok();
+        if pause.is_zero() {
+            return;
         }
+        tracing::warn!(
+            ?pause,
+            "this host's guard cannot obtain a lease: check that heartbeats (UDP) are allowed in both directions"
+        );
+
+        let voters = |state: &State| (state.membership.id, state.addresses);
+        let known = voters(&self.state.borrow());
+        let moved = self.state.wait_for(|state| voters(state) != known);
+        let _is_moved = tokio::time::timeout(pause, moved).await.is_ok();
     }
 
     /// Opens a session, and waits up to `patience` for the local state to show it. Returns the timeout for the next wait.
@@ -240,12 +282,15 @@ impl SessionKeeper {
             Reply::Prepared(prepared) => prepared,
             _ => return Err(GuardError::Unexpected.into()),
         };
+
         let command = Command::OpenSession(open_command(self.node, prepared)?);
         let opened = match self.submit.submit(command).await {
             Ok(reply) => reply.revision,
+            // A session is open that this host's state does not show yet.
             Err(SubmitError::Refused(Refusal::SessionOpen { session, .. })) => Revision(session.0),
             Err(error) => return Err(error.into()),
         };
+
         Ok(catch_up(&mut self.state, patience, opened).await)
     }
 
@@ -259,17 +304,22 @@ impl SessionKeeper {
     async fn close(&mut self, session: SessionId) -> Result<(), StepError> {
         self.guard.order(Request::CloseSession { session }, GUARD_TIME).await?;
         tracing::warn!(%session, "the cluster has closed the session, so its suspended tasks are killed");
+
         let has_ended = self.view.wait_for(|view| !view.is_suspended());
         let _has_ended = tokio::time::timeout(GUARD_TIME, has_ended).await.is_ok();
         Ok(())
     }
 
     async fn grant(&self, grant: SessionGrant) -> Result<(BootId, SessionId), StepError> {
-        let held = (grant.guard_boot, grant.grant.tenure.session);
+        let boot = grant.guard_boot;
+        let session = grant.grant.tenure.session;
+
         self.guard.order(Request::OpenSession(grant), GUARD_TIME).await?;
-        tracing::info!(session = %held.1, "the guard holds the session");
-        self.lock.record_holder(held.0).await;
-        Ok(held)
+        tracing::info!(%session, "the guard holds the session");
+
+        // R26: this record lets the agent of a later guard prove that this one has exited.
+        self.lock.record_holder(boot).await;
+        Ok((boot, session))
     }
 }
 
@@ -277,6 +327,7 @@ fn open_command(node: NodeId, prepared: Prepared) -> Result<OpenSession, StepErr
     let key = GuardKey::from_hex(&prepared.key).ok_or(StepError::BadKey)?;
     // Muster's own tasks, such as the load balancer, are not instances.
     let instances = prepared.inventory.into_iter().filter(|entry| entry.slot.index != u64::MAX);
+
     Ok(OpenSession {
         node,
         guard_boot: prepared.guard_boot,

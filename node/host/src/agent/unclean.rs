@@ -31,14 +31,17 @@ pub(super) async fn watch(
         if published.is_empty() && !names_clean_up(&state.borrow()) {
             continue;
         }
+
         // Without a response, the last result stands.
         let Ok(Reply::Tasks(reports)) = guard.call(Request::ListTasks, ANSWER_TIME).await else { continue };
+
         let declared = state.borrow().clone();
-        for mended in reports.iter().filter_map(|report| declared_since(&declared, report)) {
+        for mend in reports.iter().filter_map(|report| declared_since(&declared, report)) {
             // It is sent again for as long as the clean-up fails.
-            let _answered = guard.call(mended, ANSWER_TIME).await;
+            let _answered = guard.call(mend, ANSWER_TIME).await;
         }
-        let unclean = of(reports);
+
+        let unclean = unclean_slots(reports);
         if unclean != published {
             published.clone_from(&unclean);
             if changes.send(unclean).await.is_err() {
@@ -52,10 +55,12 @@ pub(super) async fn watch(
 fn declared_since(state: &State, report: &TaskReport) -> Option<Request> {
     report.clean_up_failure.as_ref()?;
     let service = state.services.get(&report.slot.service)?;
+
     // A newly started agent may have an older spec than the one under which the task was started.
     if service.declared.0 <= report.generation.0 {
         return None;
     }
+
     let task = service.spec.tasks.iter().find(|task| task.name == report.task)?;
     let clean_up = under_guard::clean_up(&task.driver)?;
     Some(Request::MendCleanUp { slot: report.slot.clone(), task: report.task.clone(), clean_up })
@@ -67,12 +72,14 @@ fn names_clean_up(state: &State) -> bool {
     tasks.any(|task| task.driver.clean_up().is_some() || !task.mounts.is_empty())
 }
 
-fn of(reports: Vec<TaskReport>) -> Unclean {
-    let failed = |report: TaskReport| {
-        let failure = report.clean_up_failure?;
-        Some((report.slot, format!("task {}: {failure}", report.task)))
-    };
-    reports.into_iter().filter_map(failed).collect()
+fn unclean_slots(reports: Vec<TaskReport>) -> Unclean {
+    let mut unclean = Unclean::new();
+    for report in reports {
+        if let Some(failure) = report.clean_up_failure {
+            unclean.insert(report.slot, format!("task {}: {failure}", report.task));
+        }
+    }
+    unclean
 }
 
 #[cfg(test)]

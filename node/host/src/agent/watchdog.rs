@@ -70,23 +70,28 @@ impl WatchdogKeeper {
         let requested =
             requests.wait_for(|state| *state != WatchdogState::Off).await.map(|state| state.clone());
         let Ok(WatchdogState::Requested(config)) = requested else { return };
+
         loop {
             self.view.mark_unchanged();
             let armed = self.arm(&config).await;
-            let report = |state: &State| report(state, self.node, armed.as_ref()?);
-            let due = report(&self.state.borrow());
+            let due_report = |state: &State| report(state, self.node, armed.as_ref()?);
+
+            let due = due_report(&self.state.borrow());
             if let Some(command) = due {
                 if let Err(error) = self.submit.submit(Command::Fence(command)).await {
                     tracing::debug!(%error, "the watchdog was not reported");
                 }
                 tokio::time::sleep(REPORT_INTERVAL).await;
             }
-            let has_writers = tokio::select! {
+
+            let report_is_due =
+                async { self.state.wait_for(|state| due_report(state).is_some()).await.is_ok() };
+            let has_senders = tokio::select! {
                 changed = self.view.changed() => changed.is_ok(),
-                is_due = async { self.state.wait_for(|state| report(state).is_some()).await.is_ok() } => is_due,
+                has_sender = report_is_due => has_sender,
                 () = tokio::time::sleep(CHECK_INTERVAL) => true,
             };
-            if !has_writers {
+            if !has_senders {
                 return;
             }
         }
@@ -104,6 +109,7 @@ impl WatchdogKeeper {
             ),
             Ok(_) | Err(_) => return None,
         };
+
         self.published.send_replace(state);
         armed
     }
@@ -113,7 +119,11 @@ impl WatchdogKeeper {
 fn report(state: &State, node: NodeId, armed: &ArmedWatchdog) -> Option<FenceCommand> {
     let session = state.session_of(node).filter(|session| session.guard_boot == armed.guard_boot)?;
     let is_recorded = session.watchdog.as_ref().is_some_and(|known| known.timeout_ms >= armed.timeout_ms);
-    (state.has_features(features::LEVEL_9_FENCING) && !is_recorded).then(|| FenceCommand::ReportWatchdog {
+    if !state.has_features(features::LEVEL_9_FENCING) || is_recorded {
+        return None;
+    }
+
+    Some(FenceCommand::ReportWatchdog {
         node,
         session: session.id,
         watchdog: Watchdog { timeout_ms: armed.timeout_ms, identity: armed.identity.clone() },

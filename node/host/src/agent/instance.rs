@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use self::life::Life;
 pub(super) use self::steps::{Next, Step, StepResult};
 pub(super) use self::unhealthy::Holds;
+use self::wanted::PriorStatus;
 pub(super) use self::wanted::{Placed, Wanted};
 use super::health::{HealthChecks, HealthReport, Target, Verdict};
 use super::replica::Runner;
@@ -127,59 +128,73 @@ impl Instance {
 
     /// Applies the desired state. Returns whether that may require a step.
     pub fn take_state(&mut self, wanted: Wanted) -> bool {
-        let recorded = |w: &Wanted| w.placed.as_ref().and_then(|p| p.recorded.clone());
-        if recorded(&self.wanted) != recorded(&wanted) {
+        let old = self.wanted.placed.as_ref();
+        let new = wanted.placed.as_ref();
+
+        if old.and_then(|placed| placed.recorded.as_ref()) != new.and_then(|placed| placed.recorded.as_ref())
+        {
+            // The next status is compared with the new record instead of the last report.
             self.reported = None;
         }
-        if let (Some(life), Some(placed)) = (&mut self.life, &wanted.placed)
+
+        if let Some(life) = &mut self.life
+            && let Some(placed) = new
             && life.generation == placed.generation
         {
-            life.follow(&placed.spec, placed.before());
+            life.follow(&placed.spec, placed.prior_status());
         }
-        let ends = |w: &Wanted| w.placed.as_ref().map(|placed| (placed.generation, placed.is_revoked));
-        if ends(&self.wanted) != ends(&wanted) {
+
+        let goal = |placed: &Placed| (placed.generation, placed.is_revoked);
+        if old.map(goal) != new.map(goal) {
             // The retry delay of a start must not delay a stop.
             self.retry_at = None;
         }
+
+        let conditions = |wanted: &Wanted| (wanted.is_paused, wanted.is_held, wanted.is_drilled);
         // An unwanted instance is stopped only once the state is recent enough, so every new state may matter to it.
-        let conditions = |w: &Wanted| (w.is_paused, w.is_held, w.is_drilled);
-        let may_matter = wanted.placed.is_none()
-            || self.wanted.placed != wanted.placed
-            || conditions(&self.wanted) != conditions(&wanted);
+        let may_matter = new.is_none() || old != new || conditions(&self.wanted) != conditions(&wanted);
+
         self.wanted = wanted;
         may_matter
     }
 
     /// Applies the task reports that a newly connected guard has for this slot.
     pub fn take_tasks(&mut self, boot: BootId, reports: &[TaskReport], now: Instant) {
-        if self.guard_boot.replace(boot) != Some(boot) {
+        if self.guard_boot != Some(boot) {
             // All tasks of the previous guard exited with it.
             self.life = None;
             self.reported_stopped = None;
         }
+        self.guard_boot = Some(boot);
         self.is_known = true;
         self.retry_at = None;
+
         let newest = reports.iter().map(|report| report.generation).max();
-        match (&mut self.life, newest) {
-            (Some(life), newest) if newest.is_none_or(|generation| generation <= life.generation) => {
-                life.compare(reports, now);
-            }
-            (_, None) => {}
-            (_, Some(generation)) => self.adopt(reports, generation, now),
+        if let Some(life) = &mut self.life
+            && newest.is_none_or(|generation| generation <= life.generation)
+        {
+            life.compare(reports, now);
+        } else if let Some(generation) = newest {
+            self.adopt(reports, generation, now);
         }
     }
 
     fn adopt(&mut self, reports: &[TaskReport], generation: Generation, now: Instant) {
         let placed = self.wanted.placed.as_ref().filter(|placed| placed.generation == generation);
-        let declared = self.wanted.declared.as_ref();
-        self.life = Some(match placed {
+        let life = match placed {
             Some(placed) if placed.was_failing_checks() => {
-                Life::adopted(reports, generation, placed.spec.clone(), (placed.before().0, true), now)
-                    .with_failed_checks(now)
+                let prior = PriorStatus { was_running: true, ..placed.prior_status() };
+                Life::adopted(reports, generation, placed.spec.clone(), prior, now).with_failed_checks(now)
             }
-            Some(placed) => Life::adopted(reports, generation, placed.spec.clone(), placed.before(), now),
-            None => Life::leftover(&self.slot.service, declared, reports, generation, now),
-        });
+            Some(placed) => {
+                Life::adopted(reports, generation, placed.spec.clone(), placed.prior_status(), now)
+            }
+            None => {
+                Life::leftover(&self.slot.service, self.wanted.declared.as_ref(), reports, generation, now)
+            }
+        };
+
+        self.life = Some(life);
         self.seen = None;
     }
 
@@ -199,9 +214,11 @@ impl Instance {
         };
         let Some(life) = self.life.as_mut().filter(|life| life.generation == *generation) else { return };
         let Some(index) = life.index_of(task) else { return };
+
         // Either event implies that the clean-up has finished.
         self.unclean = None;
         life.attempt.invalidate();
+
         match event {
             Event::TaskStarted { pid, .. } => life.started(index, Some(*pid), now),
             Event::TaskExited { lapsed: true, at_boottime_ns, .. } => {
@@ -209,14 +226,15 @@ impl Instance {
             }
             Event::TaskExited { how, at_boottime_ns, killed, out_of_memory, .. } => {
                 let placed = self.wanted.placed.as_ref().filter(|placed| placed.generation == *generation);
+                let has_lost_lease =
+                    placed.is_some_and(|placed| placed.may_end_with_lease() && !placed.has_lease(view));
                 // A task that completed just before the freeze must not run again after the resume.
                 let has_completed = view.is_suspended() && *how == ExitHow::Code(0);
-                if !has_completed
-                    && placed.is_some_and(|placed| placed.may_end_with_lease() && !placed.has_lease(view))
-                {
+                if has_lost_lease && !has_completed {
                     // A task that was killed because the lease ended has not failed.
                     life.expect_end(index, now);
                 }
+
                 life.ended(index, *how, killed.clone(), *at_boottime_ns, now);
                 life.tasks[index].out_of_memory = *out_of_memory;
             }
@@ -231,26 +249,29 @@ impl Instance {
         if life.tasks[index].run != report.run {
             return;
         }
+
         let happened = match report.verdict.clone() {
             Verdict::CutOff(_) => return,
             Verdict::Healthy => TaskEvent::Health(index, true),
             Verdict::NotYet(why) => TaskEvent::NotYet(index, life.not_yet(index, why)),
             Verdict::Unhealthy(why) => {
+                // The life cycle learns of the failure only when the restart is due.
                 life.tasks[index].unhealthy = Some(why);
                 life.tasks[index].unhealthy_since = Some(now);
                 self.shortest_queue = None;
                 return;
             }
         };
+
         life.tasks[index].unhealthy = None;
         life.on(happened, now);
     }
 
     /// Records why the guard cannot clean up after one of the tasks, or clears that reason. Returns whether it changed.
     pub fn take_unclean(&mut self, why: Option<&String>) -> bool {
-        let is_news = self.unclean.as_ref() != why;
+        let has_changed = self.unclean.as_ref() != why;
         self.unclean = why.cloned();
-        is_news
+        has_changed
     }
 
     /// The status to report. The instance counts as stopping until its clean-up has succeeded.
@@ -259,13 +280,14 @@ impl Instance {
         if let Some(why) = &self.unclean {
             return Some(Seen { state: InstanceState::Stopping, message: Some(why.clone()), ..seen });
         }
+
         let is_up = matches!(seen.state, InstanceState::Starting | InstanceState::Running);
-        let deferred = self.deferral_message().filter(|_| is_up);
-        Some(if deferred.is_some() {
-            Seen { state: InstanceState::Unhealthy, message: deferred, ..seen }
-        } else {
-            seen
-        })
+        match self.deferral_message() {
+            Some(message) if is_up => {
+                Some(Seen { state: InstanceState::Unhealthy, message: Some(message), ..seen })
+            }
+            _ => Some(seen),
+        }
     }
 
     /// Whether it keeps running only because a disaster recovery holds the cluster: it is not exclusive, and the state
@@ -281,6 +303,7 @@ impl Instance {
         let Some(life) = &self.life else { return };
         let is_service = |placed: &Placed| !placed.is_revoked && placed.spec.job.is_none();
         let is_wanted = self.placed_now().is_some_and(is_service) && life.given_up.is_none();
+
         for ((task, known), state) in life.spec.tasks.iter().zip(&life.tasks).zip(life.cycle.tasks()) {
             let id = TaskId { slot: self.slot.clone(), task: task.name.clone() };
             match (checks.spec_of(task), state) {
@@ -304,58 +327,87 @@ impl Instance {
     /// The next report for the cluster, unless it has already been sent.
     pub fn report(&mut self, node: NodeId) -> Option<Report> {
         let life = self.life.as_ref()?;
-        let placed = self.placed_now()?.clone();
         if life.is_revoked || life.attempt.cause.is_some() {
-            if self.reported_stopped.replace(placed.generation) == Some(placed.generation) {
-                return None;
-            }
-            let late = [life.drain.timeout_message(), life.killed()].into_iter().flatten();
-            let why = match (&life.given_up, late.reduce(|first, second| format!("{first}; {second}"))) {
-                (Some(message), _) if !placed.is_revoked => {
-                    StopCause::Failed { message: message.clone(), restarts: life.cycle.restart_count() }
-                }
-                (_, Some(message)) => StopCause::Killed { message },
-                (_, None) => StopCause::Revoked,
-            };
-            return Some(Report::Stopped(Stopped {
-                slot: self.slot.clone(),
-                node,
-                session: placed.session,
-                generation: placed.generation,
-                guard_boot: self.guard_boot,
-                why: life.attempt.cause.clone().unwrap_or(why),
-            }));
+            self.report_stop(node).map(Report::Stopped)
+        } else {
+            self.report_status(node).map(Report::Observed)
         }
-        let restarted_for = life.restarted_for.clone();
-        let updated = self.confirmed_update()?;
-        let is_awaited = placed.update.is_some_and(|update| update.stage == UpdateStage::Stopping);
-        let recorded = placed.recorded?;
-        let recorded = Seen { state: recorded.state, restarts: recorded.restarts, message: recorded.message };
-        let seen = self.seen()?;
-        if self.reported.as_ref().or((!is_awaited).then_some(&recorded)) == Some(&seen) {
+    }
+
+    /// Reports the stop once for each generation.
+    fn report_stop(&mut self, node: NodeId) -> Option<Stopped> {
+        let life = self.life.as_ref()?;
+        let placed = self.placed_now()?;
+        if self.reported_stopped == Some(placed.generation) {
             return None;
         }
-        self.reported = Some(seen.clone());
-        Some(Report::Observed(Observation {
+
+        let stopped = Stopped {
+            slot: self.slot.clone(),
+            node,
+            session: placed.session,
+            generation: placed.generation,
+            guard_boot: self.guard_boot,
+            why: stop_cause(life, placed),
+        };
+        self.reported_stopped = Some(stopped.generation);
+        Some(stopped)
+    }
+
+    /// Reports the status if the cluster does not have it yet.
+    fn report_status(&mut self, node: NodeId) -> Option<Observation> {
+        let life = self.life.as_ref()?;
+        let placed = self.placed_now()?;
+        let updated = self.confirmed_update()?;
+        let recorded = placed.recorded.clone()?;
+        let recorded = Seen { state: recorded.state, restarts: recorded.restarts, message: recorded.message };
+        let seen = self.seen()?;
+
+        // An update of some tasks waits for a report, even for one that repeats the recorded status.
+        let is_awaited = placed.update.as_ref().is_some_and(|update| update.stage == UpdateStage::Stopping);
+        let is_repetition = match &self.reported {
+            Some(reported) => *reported == seen,
+            None => !is_awaited && recorded == seen,
+        };
+        if is_repetition {
+            return None;
+        }
+
+        let observation = Observation {
             slot: self.slot.clone(),
             node,
             generation: placed.generation,
             state: seen.state,
             restarts: seen.restarts,
-            message: seen.message,
-            restarted_for,
+            message: seen.message.clone(),
+            restarted_for: life.restarted_for.clone(),
             updated,
-        }))
+        };
+        self.reported = Some(seen);
+        Some(observation)
     }
 
     /// The instance's status, for `status` and the health endpoints of this host.
     pub fn local(&self) -> Option<LocalInstance> {
         let placed = self.wanted.placed.as_ref()?;
-        let life = self.life.as_ref().filter(|life| life.generation == placed.generation);
-        let seen = self.seen().filter(|_| life.is_some());
-        let pids = life.into_iter().flat_map(|life| life.spec.tasks.iter().zip(&life.tasks));
+
+        // The host may still run another generation, whose status and processes are not those of this placement.
+        let mut seen = None;
+        let mut pids = Vec::new();
+        if let Some(life) = &self.life
+            && life.generation == placed.generation
+        {
+            seen = self.seen();
+            let tasks = life.spec.tasks.iter().zip(&life.tasks);
+            pids = tasks.filter_map(|(spec, known)| Some((spec.name.clone(), known.pid?))).collect();
+        }
+
         let tasks = self.life.iter().flat_map(|life| life.spec.tasks.iter());
         let sandboxed = tasks.filter(|task| task.driver.as_exec().is_some_and(|exec| exec.sandbox.is_some()));
+        let is_suspended = self.is_suspended();
+        let is_streaming = !placed.is_revoked
+            && self.replica_report().is_some_and(|report| report.activity == Activity::Streaming);
+
         Some(LocalInstance {
             slot: self.slot.clone(),
             generation: placed.generation,
@@ -363,15 +415,29 @@ impl Instance {
             state: seen.as_ref().map_or(InstanceState::Placed, |seen| seen.state),
             restarts: seen.as_ref().map_or(0, |seen| seen.restarts),
             message: seen.and_then(|seen| seen.message),
-            pids: pids.filter_map(|(spec, known)| Some((spec.name.clone(), known.pid?))).collect(),
+            pids,
             sandboxed: sandboxed.map(|task| task.name.clone()).collect(),
-            is_suspended: self.is_suspended(),
-            primary_session: self.open_primary().filter(|_| !self.is_suspended()),
-            is_streaming: !placed.is_revoked
-                && self.replica_report().is_some_and(|report| report.activity == Activity::Streaming),
+            is_suspended,
+            primary_session: if is_suspended { None } else { self.open_primary() },
+            is_streaming,
             loopback_address: self.wanted.loopback_address,
         })
     }
+}
+
+/// Why a placement has stopped. A failure counts only if the cluster has not revoked the placement itself.
+fn stop_cause(life: &Life, placed: &Placed) -> StopCause {
+    if let Some(cause) = &life.attempt.cause {
+        return cause.clone();
+    }
+    if let Some(message) = &life.given_up
+        && !placed.is_revoked
+    {
+        return StopCause::Failed { message: message.clone(), restarts: life.cycle.restart_count() };
+    }
+
+    let timeouts: Vec<String> = [life.drain.timeout_message(), life.killed()].into_iter().flatten().collect();
+    if timeouts.is_empty() { StopCause::Revoked } else { StopCause::Killed { message: timeouts.join("; ") } }
 }
 
 #[cfg(test)]

@@ -75,8 +75,10 @@ impl Instance {
 
     /// The next step of an attempt.
     pub(super) fn advance_attempt(&mut self, now: Instant, view: &GuardView, node: &NodeName) -> Next {
-        let (Some(life), Some(placed)) = (&mut self.life, &self.wanted.placed) else { return Next::Wait };
+        let Some(life) = &mut self.life else { return Next::Wait };
+        let Some(placed) = &self.wanted.placed else { return Next::Wait };
         let attempt = &mut life.attempt;
+
         // Only the guard that holds the session can know which tasks have run. Another one waits for the session to be closed.
         if attempt.cause.is_some() || placed.session.is_none() || view.session != placed.session {
             return Next::Wait;
@@ -85,21 +87,28 @@ impl Instance {
         if view.is_suspended() && attempt.record.is_none() && !placed.is_revoked {
             return Next::Wait;
         }
+
         let is_due = attempt.read_at.is_some_and(|at| at <= now);
         let known = attempt.record.clone();
         let is_complete = matches!(&known, Some(Ok(record)) if outcome::is_complete(&life.spec, record));
         let verdict =
             attempt.start_failure.clone().or((is_complete || placed.is_revoked).then_some(Verdict::Closed));
         let is_untold = verdict.is_some() && matches!(&known, Some(Ok(record)) if record.verdict.is_none());
-        let Some(known) = known.filter(|_| attempt.is_current && !is_due && !is_untold) else {
-            attempt.is_current = true;
-            attempt.read_at = None;
-            let timeout = life.spec.job.as_ref().and_then(|job| job.timeout);
-            let timeout_ms = timeout.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-            let slot = self.slot.clone();
-            let generation = life.generation;
-            return self.begin(Step::Attempt(AttemptOrder { slot, generation, timeout_ms, verdict }));
+        let needs_request = !attempt.is_current || is_due || is_untold;
+
+        let known = match known {
+            Some(known) if !needs_request => known,
+            _ => {
+                attempt.is_current = true;
+                attempt.read_at = None;
+                let timeout = life.spec.job.as_ref().and_then(|job| job.timeout);
+                let timeout_ms = timeout.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+                let slot = self.slot.clone();
+                let generation = life.generation;
+                return self.begin(Step::Attempt(AttemptOrder { slot, generation, timeout_ms, verdict }));
+            }
         };
+
         match known {
             Ok(record) if record.verdict.is_none() => self.continue_attempt(&record, now, view, node),
             Ok(record) if record.is_alive => {
@@ -154,12 +163,15 @@ impl Instance {
 
     /// Determines the result of an attempt that the guard has revoked.
     fn conclude(&mut self, record: &AttemptRecord, now: Instant, node: &NodeName) -> Next {
-        let (Some(life), Some(placed)) = (&mut self.life, &self.wanted.placed) else { return Next::Wait };
+        let Some(life) = &mut self.life else { return Next::Wait };
+        let Some(placed) = &self.wanted.placed else { return Next::Wait };
+
         if !std::mem::replace(&mut life.attempt.is_explained, true)
             && let Some((task, description)) = outcome::unexplained(&life.spec, record)
         {
             return self.begin(Step::Explain { task, description });
         }
+
         let cause = outcome::of(&life.spec, record, placed.is_revoked, node);
         life.attempt.cause = match cause {
             // The end of the session records the loss. A report would let the next attempt be placed under that session.
@@ -182,7 +194,7 @@ impl Instance {
         let Some(attempt) = self.life.as_mut().map(|life| &mut life.attempt) else { return };
         match answer {
             Ok(record) => {
-                let remaining = record.remaining_ms.filter(|_| record.verdict.is_none());
+                let remaining = if record.verdict.is_none() { record.remaining_ms } else { None };
                 let pause = remaining.map_or(RECORD_POLL, Duration::from_millis).min(RECORD_POLL);
                 attempt.read_at = Some(now + pause);
                 attempt.record = Some(Ok(record));

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::attempt::Attempt;
 use super::drain::Drain;
+use super::wanted::PriorStatus;
 use crate::driver::under_guard::reason;
 
 /// A task that exits with status 0 within this time, and leaves its own program running, has daemonised.
@@ -117,38 +118,39 @@ impl Life {
         now: Instant,
     ) -> Self {
         let spec = leftover_spec(service, declared, reports);
-        Self { is_leftover: true, ..Self::adopted(reports, generation, spec, (0, false), now) }
+        Self { is_leftover: true, ..Self::adopted(reports, generation, spec, PriorStatus::default(), now) }
     }
 
-    /// Adopts a placement that the guard was running before this agent connected. `was_running`: the cluster has recorded all of
-    /// its tasks as running; the health checks detect when that changes.
+    /// Adopts a placement that the guard was running before this agent connected.
     pub fn adopted(
         reports: &[TaskReport],
         generation: Generation,
         spec: Arc<ServiceSpec>,
-        (restarts, was_running): (u32, bool),
+        prior: PriorStatus,
         now: Instant,
     ) -> Self {
-        let state = |task: &TaskSpec| {
-            let report = reports.iter().find(|r| r.task == task.name && r.generation == generation);
-            match report.map(|r| r.state) {
-                None => TaskState::Stopped,
+        let state_of = |task: &TaskSpec| {
+            let Some(report) = report_of(reports, &task.name, generation) else { return TaskState::Stopped };
+            match report.state {
                 // An exit that no agent has seen yet is applied by `compare` below, as the end of a run.
-                Some(guard::TaskState::Running { .. } | guard::TaskState::Exited { .. }) => {
-                    TaskState::Running { healthy: (task.check().is_some() && was_running).then_some(true) }
+                guard::TaskState::Running { .. } | guard::TaskState::Exited { .. } => {
+                    adopted_as_running(task, prior)
                 }
-                Some(guard::TaskState::Starting) => TaskState::Starting,
-                Some(guard::TaskState::Stopping { .. }) => {
+                guard::TaskState::Starting => TaskState::Starting,
+                guard::TaskState::Stopping { .. } => {
                     TaskState::Stopping { kill_at: spec.stop_timeout, killed: None }
                 }
             }
         };
-        let states = spec.tasks.iter().map(state).collect();
-        let mut life = Self::new(generation, spec, restarts, now);
-        life.cycle = Cycle::adopted(states, restarts);
+        let states = spec.tasks.iter().map(state_of).collect();
+
+        let mut life = Self::new(generation, spec, prior.restarts, now);
+        life.cycle = Cycle::adopted(states, prior.restarts);
         life.has_run = true;
-        life.is_exclusive =
-            reports.iter().any(|r| r.generation == generation && r.binding == guard::Binding::Exclusive);
+        life.is_exclusive = reports
+            .iter()
+            .any(|report| report.generation == generation && report.binding == guard::Binding::Exclusive);
+
         life.compare(reports, now);
         life
     }
@@ -156,9 +158,8 @@ impl Life {
     /// Marks the checks of its running tasks as failing, until each of them passes.
     pub fn with_failed_checks(mut self, now: Instant) -> Self {
         for (index, task) in self.tasks.iter_mut().enumerate() {
-            if self.cycle.tasks()[index] == (TaskState::Running { healthy: Some(true) })
-                && self.spec.tasks[index].health.is_some()
-            {
+            let is_healthy = self.cycle.tasks()[index] == TaskState::Running { healthy: Some(true) };
+            if is_healthy && self.spec.tasks[index].health.is_some() {
                 task.unhealthy = Some("its check has not passed since the agent started".to_owned());
                 task.unhealthy_since = Some(now);
             }
@@ -169,28 +170,27 @@ impl Life {
     /// Synchronises the task states with the reports of a newly connected guard.
     pub fn compare(&mut self, reports: &[TaskReport], now: Instant) {
         self.attempt.invalidate();
+
         for task in 0..self.spec.tasks.len() {
-            let name = &self.spec.tasks[task].name;
-            let report = reports.iter().find(|r| r.task == *name && r.generation == self.generation);
-            let known_end_ns = self.tasks[task].ended_at_ns;
-            match report.map(|r| r.state) {
-                Some(guard::TaskState::Exited { at_boottime_ns, .. })
-                    if known_end_ns == Some(at_boottime_ns) =>
-                {
-                    // This exit is already known, so any start that was requested since then never happened.
-                    self.cancel(task, now);
+            let Some(report) = report_of(reports, &self.spec.tasks[task].name, self.generation) else {
+                self.cancel(task, now);
+                continue;
+            };
+
+            match report.state {
+                guard::TaskState::Exited { how, at_boottime_ns } => {
+                    if self.tasks[task].ended_at_ns == Some(at_boottime_ns) {
+                        // This exit is already known, so any start that was requested since then never happened.
+                        self.cancel(task, now);
+                    } else if report.lapsed {
+                        self.lapsed(task, at_boottime_ns, now);
+                    } else {
+                        self.ended(task, how, report.killed.clone(), at_boottime_ns, now);
+                    }
                 }
-                Some(guard::TaskState::Exited { at_boottime_ns, .. }) if report.is_some_and(|r| r.lapsed) => {
-                    self.lapsed(task, at_boottime_ns, now);
-                }
-                Some(guard::TaskState::Exited { how, at_boottime_ns }) => {
-                    let killed = report.and_then(|r| r.killed.clone());
-                    self.ended(task, how, killed, at_boottime_ns, now);
-                }
-                Some(guard::TaskState::Running { pid }) => self.started(task, Some(pid), now),
-                Some(guard::TaskState::Starting) => self.on(TaskEvent::Starting(task), now),
-                Some(guard::TaskState::Stopping { .. }) => self.on(TaskEvent::StopAsked(task), now),
-                None => self.cancel(task, now),
+                guard::TaskState::Running { pid } => self.started(task, Some(pid), now),
+                guard::TaskState::Starting => self.on(TaskEvent::Starting(task), now),
+                guard::TaskState::Stopping { .. } => self.on(TaskEvent::StopAsked(task), now),
             }
         }
     }
@@ -234,8 +234,10 @@ impl Life {
     /// Records that a task is about to be started.
     pub fn starting(&mut self, task: usize, now: Instant) {
         self.has_run = true;
-        let failure = self.cycle.failure_of(task).map(|message| self.detailed(message.to_owned()));
-        self.restarted_for = failure.or(self.restarted_for.take());
+        if let Some(failure) = self.cycle.failure_of(task) {
+            self.restarted_for = Some(self.detailed(failure.to_owned()));
+        }
+
         let known = &mut self.tasks[task];
         known.run += 1;
         known.pid = None;
@@ -243,6 +245,7 @@ impl Life {
         known.how = None;
         known.begun = Some(now);
         known.out_of_memory = false;
+
         self.on(TaskEvent::Starting(task), now);
     }
 
@@ -251,6 +254,7 @@ impl Life {
         let declared = self.spec.tasks.get(task);
         let is_with_engine = |task: &TaskSpec| task.health.is_none() && task.driver.as_container().is_some();
         let why = if declared.is_some_and(is_with_engine) { ENGINE_STARTS_IT.to_owned() } else { why };
+
         match &self.restarted_for {
             Some(before) => format!("{why}; it was restarted: {before}"),
             None => why,
@@ -259,9 +263,10 @@ impl Life {
 
     /// The running tasks with a failed health check that has not been passed to the life cycle, each with the check's message.
     pub fn deferred_failures(&self) -> impl Iterator<Item = (usize, &str)> {
-        self.tasks.iter().zip(self.cycle.tasks()).enumerate().filter_map(|(task, (known, state))| {
-            let is_untold = matches!(state, TaskState::Running { healthy: None | Some(true) });
-            Some((task, known.unhealthy.as_deref().filter(|_| is_untold)?))
+        let tasks = self.tasks.iter().zip(self.cycle.tasks()).enumerate();
+        tasks.filter_map(|(task, (known, state))| match state {
+            TaskState::Running { healthy: None | Some(true) } => Some((task, known.unhealthy.as_deref()?)),
+            _ => None,
         })
     }
 
@@ -283,29 +288,38 @@ impl Life {
         at_boottime_ns: u64,
         now: Instant,
     ) {
+        // After a successful exit of the task itself, `killed` names the processes that it left running. Otherwise it names
+        // those that did not stop in time.
         let is_stopping = matches!(self.cycle.tasks()[task], TaskState::Stopping { .. });
         let is_done = how == ExitHow::Code(0) && !is_stopping;
-        let (left, killed) = if is_done { (killed, None) } else { (None, killed) };
-        let in_background = left.filter(|left| self.is_in_background(task, left, now));
+
+        let start_failure = if is_done
+            && let Some(left) = &killed
+            && self.is_in_background(task, left, now)
+        {
+            Some(format!(
+                "it forked into the background, and its remaining processes ({left}) were killed: a task \
+                 must stay in the foreground"
+            ))
+        } else {
+            match how {
+                ExitHow::Code(status) => self.spec.tasks[task].driver.meaning(status),
+                ExitHow::Signal(_) => None,
+            }
+        };
+
         let known = &mut self.tasks[task];
         known.ended_at_ns = Some(at_boottime_ns);
         known.pid = None;
-        known.killed = killed;
+        known.killed = if is_done { None } else { killed };
         known.how = Some(how);
-        let in_background = in_background.map(|left| {
-            format!(
-                "it forked into the background, and its remaining processes ({left}) were killed: a task \
-                 must stay in the foreground"
-            )
-        });
-        let why = in_background.or_else(|| match how {
-            ExitHow::Code(status) => self.spec.tasks[task].driver.meaning(status),
-            ExitHow::Signal(_) => None,
-        });
-        let known = &mut self.tasks[task];
-        known.unexplained = why.clone().filter(|why| reason::is_in_log(why));
+        known.unexplained = start_failure.clone().filter(|why| reason::is_in_log(why));
         known.explained = None;
-        let exit = why.map_or_else(|| exit_of(how), Exit::NotStarted);
+
+        let exit = match start_failure {
+            Some(why) => Exit::NotStarted(why),
+            None => exit_of(how),
+        };
         self.on(TaskEvent::Exited(task, exit), now);
     }
 
@@ -322,13 +336,17 @@ impl Life {
     /// task that runs once may do that, and a task that is always restarted has failed anyway. Other processes, such as a key
     /// agent, are not a sign of it.
     fn is_in_background(&self, task: usize, left: &str, now: Instant) -> bool {
-        let program = self.spec.tasks[task].driver.program();
-        let own = program.and_then(|path| path.rsplit('/').next()).unwrap_or_default().as_bytes();
-        let own = own.get(..KERNEL_NAME_BYTES).unwrap_or(own);
-        let names = left.split(", ").filter_map(|other| other.split(" (").next());
-        matches!(self.spec.tasks[task].restart, Restart::OnFailure | Restart::Never)
-            && names.map(str::as_bytes).any(|name| name == own)
-            && self.tasks[task].begun.is_some_and(|begun| now.duration_since(begun) < AT_ONCE)
+        let spec = &self.spec.tasks[task];
+        let file_name = spec.driver.program().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+        let file_name = file_name.as_bytes();
+        let own_name = file_name.get(..KERNEL_NAME_BYTES).unwrap_or(file_name);
+
+        let mut left_names = left.split(", ").filter_map(|process| process.split(" (").next());
+        let has_left_itself = left_names.any(|name| name.as_bytes() == own_name);
+        let has_exited_at_once =
+            self.tasks[task].begun.is_some_and(|begun| now.duration_since(begun) < AT_ONCE);
+
+        matches!(spec.restart, Restart::OnFailure | Restart::Never) && has_left_itself && has_exited_at_once
     }
 
     /// Marks the next exit of a task as expected, so that it does not count as a failure.
@@ -344,35 +362,41 @@ impl Life {
     }
 
     /// Switches to a newer spec with the same tasks, or replaces a synthesised spec with the one under which the tasks were
-    /// started. `before`: as in [`Self::adopted`].
-    pub fn follow(&mut self, spec: &Arc<ServiceSpec>, before: (u32, bool)) {
+    /// started.
+    pub fn follow(&mut self, spec: &Arc<ServiceSpec>, prior: PriorStatus) {
         if self.is_leftover {
-            self.learn(spec, before);
+            self.learn(spec, prior);
         } else if same_tasks(&self.spec.tasks, &spec.tasks) {
             self.spec = Arc::clone(spec);
         }
     }
 
-    fn learn(&mut self, spec: &Arc<ServiceSpec>, (restarts, was_running): (u32, bool)) {
-        let learnt = |task: &TaskSpec| {
+    /// Replaces the synthesised spec. Tasks are matched by name, because their indices differ between the two specs.
+    fn learn(&mut self, spec: &Arc<ServiceSpec>, prior: PriorStatus) {
+        let mut states = Vec::new();
+        let mut tasks = Vec::new();
+        for task in &spec.tasks {
             let Some(index) = self.index_of(&task.name) else {
-                return (TaskState::Stopped, Known::default());
+                states.push(TaskState::Stopped);
+                tasks.push(Known::default());
+                continue;
             };
-            let state = match self.cycle.tasks()[index] {
-                TaskState::Running { .. } => {
-                    TaskState::Running { healthy: (task.check().is_some() && was_running).then_some(true) }
-                }
+
+            let known = &self.tasks[index];
+            states.push(match self.cycle.tasks()[index] {
+                TaskState::Running { .. } => adopted_as_running(task, prior),
                 // Whether the task has completed is determined below.
-                TaskState::Stopped if may_be_over(task, &self.tasks[index]).is_some() => TaskState::Starting,
+                TaskState::Stopped if may_be_over(task, known).is_some() => TaskState::Starting,
                 other => other,
-            };
-            (state, self.tasks[index].clone())
-        };
-        let (states, tasks) = spec.tasks.iter().map(learnt).unzip();
-        self.cycle = Cycle::adopted(states, restarts);
+            });
+            tasks.push(known.clone());
+        }
+
+        self.cycle = Cycle::adopted(states, prior.restarts);
         self.tasks = tasks;
         self.spec = Arc::clone(spec);
         self.is_leftover = false;
+
         for (index, (task, known)) in spec.tasks.iter().zip(&self.tasks).enumerate() {
             if let Some(how) = may_be_over(task, known) {
                 self.cycle.on(TaskEvent::Exited(index, exit_of(how)), spec, Duration::ZERO);
@@ -382,12 +406,17 @@ impl Life {
 
     /// Describes the processes that did not stop in time and were killed, for the last run of each task.
     pub fn killed(&self) -> Option<String> {
-        let tasks = self.spec.tasks.iter().zip(&self.tasks);
-        let messages = tasks.filter_map(|(spec, known)| {
-            let killed = known.killed.as_ref()?;
-            Some(format!("task {} did not exit within its stop timeout; killed: {killed}", spec.name))
-        });
-        Some(messages.collect::<Vec<_>>().join("; ")).filter(|messages| !messages.is_empty())
+        let mut messages = Vec::new();
+        for (spec, known) in self.spec.tasks.iter().zip(&self.tasks) {
+            if let Some(killed) = &known.killed {
+                messages.push(format!(
+                    "task {} did not exit within its stop timeout; killed: {killed}",
+                    spec.name
+                ));
+            }
+        }
+
+        if messages.is_empty() { None } else { Some(messages.join("; ")) }
     }
 
     /// Extends a message of the life cycle with the health check's message, if it concerns health, and with the cause of a failed
@@ -398,12 +427,18 @@ impl Life {
                 let failure = |why: &str| format!("task {} {}", spec.name, Exit::NotStarted(why.to_owned()));
                 message = message.replace(&failure(bare), &failure(explained));
             }
-            if let Some(how) = known.how.filter(|_| known.out_of_memory) {
+
+            if known.out_of_memory
+                && let Some(how) = known.how
+            {
                 let exit = format!("task {} {}", spec.name, exit_of(how));
                 message = message.replace(&exit, &format!("{exit} (out of memory)"));
             }
+
             let judgement = format!("task {} is unhealthy", spec.name);
-            if let (Some(why), Some(rest)) = (&known.unhealthy, message.strip_prefix(&judgement)) {
+            if let Some(why) = &known.unhealthy
+                && let Some(rest) = message.strip_prefix(&judgement)
+            {
                 return format!("{judgement} ({why}){rest}");
             }
         }
@@ -414,7 +449,21 @@ impl Life {
 /// How a task exited, if its restart policy allows it to complete. Restarting a task that runs once would stop the tasks after
 /// it.
 fn may_be_over(task: &TaskSpec, known: &Known) -> Option<ExitHow> {
-    known.how.filter(|_| task.restart != Restart::Always)
+    if task.restart == Restart::Always { None } else { known.how }
+}
+
+fn report_of<'a>(
+    reports: &'a [TaskReport],
+    task: &TaskName,
+    generation: Generation,
+) -> Option<&'a TaskReport> {
+    reports.iter().find(|report| report.task == *task && report.generation == generation)
+}
+
+/// The state of a running task that this agent has not started. Its check counts as passed if the cluster has recorded that.
+fn adopted_as_running(task: &TaskSpec, prior: PriorStatus) -> TaskState {
+    let has_passed_check = task.check().is_some() && prior.was_running;
+    TaskState::Running { healthy: has_passed_check.then_some(true) }
 }
 
 fn exit_of(how: ExitHow) -> Exit {
@@ -431,14 +480,17 @@ fn leftover_spec(
     reports: &[TaskReport],
 ) -> Arc<ServiceSpec> {
     let known = declared.map_or(&[][..], |declared| &declared.tasks);
+
     // The guard reports tasks in start order. A task that is no longer declared may hold a file system for the others.
     let reported = reports.iter().map(|report| {
         let task = known.iter().find(|task| task.name == report.task).cloned();
         task.unwrap_or_else(|| TaskSpec::new(report.task.clone(), Driver::Exec(ExecSpec::default())))
     });
     let others = known.iter().filter(|task| reports.iter().all(|report| report.task != task.name));
+
     // The reverse of the order in which they were started suits any dependencies.
     let tasks = reported.chain(others.cloned()).map(|task| TaskSpec { after: None, ..task }).collect();
+
     Arc::new(match declared {
         Some(declared) => ServiceSpec { tasks, ..ServiceSpec::clone(declared) },
         None => ServiceSpec::with_defaults(service.clone(), Mode::Exclusive, tasks),
@@ -449,16 +501,16 @@ fn leftover_spec(
 pub(super) fn same_tasks(started: &[TaskSpec], newer: &[TaskSpec]) -> bool {
     let is_same = |(started, newer): (&TaskSpec, &TaskSpec)| {
         let mut newer = newer.clone();
-        if let (Some(tagged), Driver::Container(pinned)) = (started.driver.as_container(), &mut newer.driver)
-            && pinned
-                .image
-                .split_once('@')
-                .is_some_and(|(name, _)| name == repository_and_tag(&tagged.image).0)
+        if let Some(tagged) = started.driver.as_container()
+            && let Driver::Container(pinned) = &mut newer.driver
+            && let Some((repository, _digest)) = pinned.image.split_once('@')
+            && repository == repository_and_tag(&tagged.image).0
         {
             pinned.image.clone_from(&tagged.image);
         }
         started.without_live_settings() == newer.without_live_settings()
     };
+
     started == newer || (started.len() == newer.len() && started.iter().zip(newer).all(is_same))
 }
 

@@ -17,15 +17,15 @@ use crate::driver::TaskId;
 impl Instance {
     /// The runner of its database, once the start has been completed.
     pub fn runner(&self) -> Option<Runner> {
-        let life = self.life.as_ref().filter(|_| !self.is_starting_database)?;
+        if self.is_starting_database {
+            return None;
+        }
+
+        let life = self.life.as_ref()?;
         let index = life.spec.tasks.iter().position(TaskSpec::is_replicated)?;
         let id = TaskId { slot: self.slot.clone(), task: life.spec.tasks[index].name.clone() };
-        Some(Runner {
-            id,
-            generation: life.generation,
-            start: life.tasks[index].run,
-            pid: life.tasks[index].pid?,
-        })
+        let known = &life.tasks[index];
+        Some(Runner { id, generation: life.generation, start: known.run, pid: known.pid? })
     }
 
     /// Handles a report from a runner.
@@ -45,20 +45,25 @@ impl Instance {
     pub(super) fn open_primary(&self) -> Option<SessionId> {
         let placed = self.placed_now()?;
         let report = self.replica_report()?;
-        let primary = placed.primary.filter(|primary| primary.is_open && primary.run == report.run)?;
-        (report.activity == Activity::Primary && !placed.is_revoked).then_some(primary.session)
+        let primary = placed.primary?;
+
+        let is_elected_run = primary.run == report.run && report.activity == Activity::Primary;
+        (is_elected_run && primary.is_open && !placed.is_revoked).then_some(primary.session)
     }
 
     /// A runner whose disk hangs ends its run without exiting. Its task counts as failed, so that the tasks of the primary are stopped.
     pub(super) fn stop_tasks_of_ended_run(&mut self, now: Instant) {
-        let primary = self.placed_now().and_then(|placed| placed.primary);
-        let has_ended =
-            primary.zip(self.replica_report()).is_some_and(|(primary, report)| report.run != primary.run);
-        let Some(life) = self.life.as_mut().filter(|_| has_ended) else { return };
+        let Some(primary) = self.placed_now().and_then(|placed| placed.primary) else { return };
+        let has_ended = self.replica_report().is_some_and(|report| report.run != primary.run);
+        if !has_ended {
+            return;
+        }
+
+        let Some(life) = &mut self.life else { return };
         let mut tasks = life.spec.tasks.iter().zip(life.cycle.tasks());
-        let any_runs =
+        let runs_primary_task =
             tasks.any(|(task, state)| task.only_primary && matches!(state, TaskState::Running { .. }));
-        if let Some(index) = life.spec.tasks.iter().position(TaskSpec::is_replicated).filter(|_| any_runs) {
+        if runs_primary_task && let Some(index) = life.spec.tasks.iter().position(TaskSpec::is_replicated) {
             life.tasks[index].unhealthy = Some("its server was killed".to_owned());
             life.on(TaskEvent::Health(index, false), now);
         }
@@ -68,12 +73,13 @@ impl Instance {
     pub fn primary_exit(&mut self, node: NodeId, view: &GuardView) -> Option<Command> {
         let life = self.life.as_ref()?;
         let primary = self.placed_now()?.primary?;
-        if !self.is_known
-            || view.session != Some(primary.session)
-            || self.reported_exit == Some(primary.timeline)
-        {
+
+        // Only the guard that holds the primary's session knows whether its tasks have exited.
+        let is_holder = self.is_known && view.session == Some(primary.session);
+        if !is_holder || self.reported_exit == Some(primary.timeline) {
             return None;
         }
+
         let is_other_run = self.replica_report().is_some_and(|report| report.run != primary.run);
         let has_exited = |(task, state): (&TaskSpec, &TaskState)| match state {
             TaskState::Stopped | TaskState::Over { .. } => true,
@@ -88,6 +94,7 @@ impl Instance {
         {
             return None;
         }
+
         self.reported_exit = Some(primary.timeline);
         let command = PromotionCommand::PrimaryExited {
             node,
@@ -103,19 +110,18 @@ impl Instance {
         if !has_database || seen.state != InstanceState::Running {
             return seen;
         }
+
         let report = self.replica_report();
         if let Some(problem) = report.and_then(|report| report.problem.clone()) {
             return Seen { state: InstanceState::Unhealthy, message: Some(problem), ..seen };
         }
+
+        let lacks_data = report.is_some_and(|report| !matches!(report.data, Data::Unknown | Data::Present));
         let message = match report.map(|report| report.activity) {
             Some(Activity::Primary | Activity::Streaming) => return seen,
             // A restarted agent reconnects within milliseconds, and restarts a runner that stays silent.
             None if self.runner().is_some_and(|runner| runner.start == 0) => return seen,
-            Some(Activity::Starting)
-                if report.is_some_and(|report| !matches!(report.data, Data::Unknown | Data::Present)) =>
-            {
-                "waiting for a primary to copy from"
-            }
+            Some(Activity::Starting) if lacks_data => "waiting for a primary to copy from",
             None | Some(Activity::Starting) => "the database is starting",
             Some(Activity::Detached) => "waiting for the election of a primary",
             Some(Activity::Copying) => "preparing the data",

@@ -71,13 +71,17 @@ impl Instance {
         self.wake = None;
         self.restart_at = None;
         self.follow_suspension(view, now);
+
         if self.is_busy || !self.is_known || self.is_suspended() {
             return Next::Wait;
         }
-        if let Some(at) = self.retry_at.filter(|at| *at > now) {
+        if let Some(at) = self.retry_at
+            && at > now
+        {
             self.wake = Some(at);
             return Next::Wait;
         }
+
         if self.life.as_ref().is_some_and(|life| life.is_revoked) {
             if self.placed_now().is_some() {
                 // The stop is reported to the cluster, which then removes the placement.
@@ -88,16 +92,18 @@ impl Instance {
         if self.is_spared() {
             return Next::Wait;
         }
+
         let life = match &mut self.life {
             Some(life) => life,
             None => {
                 let Some(placed) = &self.wanted.placed else { return Next::Gone };
-                let restarts = placed.recorded.as_ref().map_or(0, |recorded| recorded.restarts);
+                let restarts = placed.prior_status().restarts;
                 self.seen = None;
                 self.life.insert(Life::new(placed.generation, placed.spec.clone(), restarts, now))
             }
         };
-        let run = match &self.wanted.placed {
+
+        let should_run = match &self.wanted.placed {
             Some(placed) if placed.generation == life.generation => {
                 !placed.is_revoked && life.given_up.is_none()
             }
@@ -106,36 +112,46 @@ impl Instance {
             None if life.generation.0 > self.wanted.judged_at.0 => return Next::Wait,
             Some(_) | None => false,
         };
+
         if self.is_attempt() {
             return self.advance_attempt(now, view, node);
         }
-        let pause = if run { self.follow_update(now) } else { self.drain(now, view) };
-        if let Some(at) = pause {
+
+        let paused_until = if should_run { self.follow_update(now) } else { self.drain(now, view) };
+        if let Some(at) = paused_until {
             self.wake = Some(at);
             return Next::Wait;
         }
+
         let Some(life) = &mut self.life else { return Next::Wait };
-        if !run && self.wanted.is_drilled {
+        if !should_run && self.wanted.is_drilled {
             // The guard kills all tasks at once, and replies when their clean-up commands have succeeded.
-            (0..life.tasks.len()).for_each(|task| life.expect_end(task, now));
+            for task in 0..life.tasks.len() {
+                life.expect_end(task, now);
+            }
             return self.begin(Step::Revoke);
         }
+
         self.restart_unhealthy(now);
         self.stop_tasks_of_ended_run(now);
-        self.advance(run, now, view, node)
+        self.advance(should_run, now, view, node)
     }
 
+    /// Runs the life cycle until it asks for a step or a wait.
     fn advance(&mut self, run: bool, now: Instant, view: &GuardView, node: &NodeName) -> Next {
         let keeps_restarting = self.placed_now().is_some_and(|placed| placed.keeps_restarting);
+
         loop {
             let Some(life) = &mut self.life else { return Next::Wait };
             let spec = life.spec.clone();
-            let mut tasks = spec.tasks.iter().zip(&mut life.tasks);
-            if let Some((task, description)) =
-                tasks.find_map(|(task, known)| Some((task, known.unexplained.take()?)))
-            {
-                return self.begin(Step::Explain { task: task.name.clone(), description });
+
+            // The cause of an exit is read first, so that the life cycle's next report can name it.
+            for (task, known) in spec.tasks.iter().zip(&mut life.tasks) {
+                if let Some(description) = known.unexplained.take() {
+                    return self.begin(Step::Explain { task: task.name.clone(), description });
+                }
             }
+
             let action = life.cycle.step(Desired { spec: &spec, run, keeps_restarting }, life.at(now));
             match action {
                 Action::Idle => return Next::Wait,
@@ -185,7 +201,9 @@ impl Instance {
         node: &NodeName,
     ) -> Next {
         let is_primary = self.open_primary().is_some_and(|session| view.valid_session() == Some(session));
-        let (Some(life), Some(placed)) = (&mut self.life, &self.wanted.placed) else { return Next::Wait };
+        let Some(life) = &mut self.life else { return Next::Wait };
+        let Some(placed) = &self.wanted.placed else { return Next::Wait };
+
         if life.spec.tasks[task].only_primary && !is_primary {
             // The tasks of the primary come last, so a standby is complete without them.
             let seen =
@@ -194,6 +212,7 @@ impl Instance {
             self.seen = Some(seen);
             return Next::Wait;
         }
+
         if !placed.may_start(view, life.has_run) {
             // The slot is evaluated again when the lease or the session changes.
             if let Some(seen) = &mut self.seen {
@@ -202,20 +221,22 @@ impl Instance {
             }
             return Next::Wait;
         }
+
         life.starting(task, now);
         let mut spec = life.spec.tasks[task].clone();
         if let Driver::Unit(unit) = &mut spec.driver {
-            unit.sandbox &= self.wanted.sandboxes_units;
+            unit.sandbox = unit.sandbox && self.wanted.sandboxes_units;
         }
         self.is_starting_database = spec.is_replicated();
+
+        let token = match placed.primary {
+            Some(primary) if spec.only_primary => primary.token.unwrap_or(life.generation),
+            Some(_) | None => life.generation,
+        };
         let order = StartOrder {
             id: TaskId { slot: self.slot.clone(), task: spec.name.clone() },
             generation: life.generation,
-            token: placed
-                .primary
-                .filter(|_| spec.only_primary)
-                .and_then(|p| p.token)
-                .unwrap_or(life.generation),
+            token,
             session: placed.session.unwrap_or(SessionId(0)),
             node: node.clone(),
             binding: placed.binding(&spec),
@@ -233,11 +254,13 @@ impl Instance {
     pub fn take_result(&mut self, generation: Generation, result: StepResult, now: Instant) {
         self.is_busy = false;
         self.is_starting_database = false;
+
         let is_attempt = self.is_attempt();
         let Some(life) = self.life.as_mut().filter(|life| life.generation == generation) else { return };
         if matches!(result, StepResult::Start(..)) {
             life.attempt.invalidate();
         }
+
         match result {
             StepResult::Start(task, Ok(())) => {
                 self.waits_since = None;
@@ -245,8 +268,10 @@ impl Instance {
                     life.on(TaskEvent::Started(index), now);
                 }
                 // A wait may have replaced the life cycle's last report, which must then be repeated even if it is unchanged.
-                if let Some(seen) = self.seen.clone().filter(|seen| seen.state == InstanceState::Starting) {
-                    life.on(TaskEvent::Reported(seen), now);
+                if let Some(seen) = &self.seen
+                    && seen.state == InstanceState::Starting
+                {
+                    life.on(TaskEvent::Reported(seen.clone()), now);
                 }
             }
             StepResult::Start(task, Err(error)) if is_attempt => {
@@ -284,9 +309,11 @@ impl Instance {
         if !matches!(error, DriverError::NoSecrets(_) | DriverError::NoMembers(_) | DriverError::NoPath(_)) {
             tracing::info!(instance = %self.slot, %task, "not started: {error}");
         }
+
         let on_trial = self.wanted.placed.as_ref().is_some_and(|placed| placed.on_trial);
         let Some(life) = &mut self.life else { return };
         let Some(index) = life.index_of(task) else { return };
+
         match error {
             DriverError::Cannot(problem) => {
                 let exit = Exit::NotStarted(problem.cause.to_string());
@@ -312,16 +339,20 @@ impl Instance {
             }
             DriverError::NoPath(why) => {
                 let since = *self.waits_since.get_or_insert(now);
+
                 // If a task without dependencies is waiting, the instance can move to a host where it can start. Other tasks may
                 // be waiting for the work of a dependency. Failing would not bring a network back, and would stop the earlier
                 // tasks.
                 let is_network = matches!(why, LookError::Missing(HostPath::Vip(_)));
                 let has_dependencies = Order::of(&life.spec).dependencies(index).next().is_some();
-                if ((has_dependencies && !is_network) || on_trial) && now - since >= PATH_PATIENCE {
+                let may_fail = on_trial || (has_dependencies && !is_network);
+                if may_fail && now - since >= PATH_PATIENCE {
                     self.waits_since = None;
                     let exit = Exit::NotStarted(format!("its host did not become ready: {why}"));
-                    return life.on(TaskEvent::Exited(index, exit), now);
+                    life.on(TaskEvent::Exited(index, exit), now);
+                    return;
                 }
+
                 life.cancel(index, now);
                 self.wait(format!("task {task} is waiting for its host: {why}"), now);
             }
@@ -334,11 +365,13 @@ impl Instance {
 
     /// Reports why a start is waiting, and schedules a retry.
     pub(super) fn wait(&mut self, message: String, now: Instant) {
-        // The life cycle reports no status for a task that has not been started yet.
-        let restarts = self.life.as_ref().map_or(0, |life| life.cycle.restart_count());
-        if self.seen.as_ref().is_none_or(|seen| seen.message.as_ref() != Some(&message)) {
+        let is_repetition = self.seen.as_ref().is_some_and(|seen| seen.message.as_ref() == Some(&message));
+        if !is_repetition {
             tracing::info!(instance = %self.slot, "not started: {message}");
         }
+
+        // The life cycle reports no status for a task that has not been started yet.
+        let restarts = self.life.as_ref().map_or(0, |life| life.cycle.restart_count());
         self.seen = Some(Seen { state: InstanceState::Starting, restarts, message: Some(message) });
         self.retry_at = Some(now + LATER);
     }

@@ -15,6 +15,7 @@ impl Instance {
     /// Begins or ends the instance's suspension. An instance whose tasks were killed instead is not suspended.
     pub(super) fn follow_suspension(&mut self, view: &GuardView, now: Instant) {
         let Some(life) = &mut self.life else { return };
+
         // Standbys are included, because the state does not show which members the guard has bound to the lease.
         let may_be_bound = life.is_exclusive || life.spec.mode.is_promotable();
         if view.is_suspended() && may_be_bound && !life.cycle.is_stopped() {

@@ -78,6 +78,7 @@ impl Instance {
     pub(super) fn restart_time(&self, life: &Life, task: usize) -> Option<Instant> {
         let spec = &life.spec.tasks[task];
         let since = life.tasks[task].unhealthy_since?;
+
         // A task that is never restarted is only reported in any case.
         if spec.restart == Restart::Never {
             return Some(since);
@@ -88,8 +89,9 @@ impl Instance {
         // A driver's own check does not depend on load or on other services.
         let Some(health) = &spec.health else { return Some(since) };
         let patience = restart_after(life, task);
+
         // A hung member of a database can be the reason for its failover.
-        let failover_until = self.holds.failover_until.filter(|_| !life.spec.mode.is_promotable());
+        let failover_until = if life.spec.mode.is_promotable() { None } else { self.holds.failover_until };
         // Repeated outages must not delay the restart without limit.
         let outage_until = (self.holds.network_until.min(Some(since + NETWORK_LIMIT)))
             .max(failover_until.min(Some(since + FAILOVER_LIMIT)));
@@ -99,6 +101,7 @@ impl Instance {
         if patience.is_zero() || self.holds.ahead == 0 {
             return Some(due);
         }
+
         let (shortest, moved) = self.shortest_queue.unwrap_or((self.holds.ahead, since));
         due.max(moved).checked_add(patience.max(DEFAULT_RESTART_AFTER).saturating_mul(shortest.max(1)))
     }
@@ -122,6 +125,8 @@ impl Instance {
 /// A task that has never been healthy has already had its `start_timeout`.
 fn restart_after(life: &Life, task: usize) -> Duration {
     let was_healthy = life.cycle.tasks()[task] == TaskState::Running { healthy: Some(true) };
-    let health = life.spec.tasks[task].health.as_ref().filter(|_| was_healthy);
-    health.map_or(Duration::ZERO, |health| health.restart_after_in(&life.spec))
+    match &life.spec.tasks[task].health {
+        Some(health) if was_healthy => health.restart_after_in(&life.spec),
+        _ => Duration::ZERO,
+    }
 }

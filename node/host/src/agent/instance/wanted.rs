@@ -7,6 +7,7 @@ use std::time::Duration;
 use muster_base::task::RunContext;
 use muster_core::id::{ClusterId, Generation, Revision, SessionId, SlotId};
 use muster_core::spec::{OnQuorumLoss, ServiceSpec, TaskSpec, mount};
+use muster_core::state::service::Service;
 use muster_core::state::slot::{InstanceState, Observed, Phase, Placement};
 use muster_core::state::task_update::TaskUpdate;
 use muster_core::state::{State, features};
@@ -77,76 +78,111 @@ pub(in crate::agent) struct PrimaryRole {
     pub is_open: bool,
 }
 
+/// The last status that the cluster has recorded for a placement, from which an adopted one continues.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::agent) struct PriorStatus {
+    pub restarts: u32,
+    /// All of its tasks were running. The health checks detect when that changes.
+    pub was_running: bool,
+}
+
+impl PrimaryRole {
+    /// `None` unless this placement is the primary of its service.
+    fn of(state: &State, slot: &SlotId, generation: Generation) -> Option<Self> {
+        let set = state.replica_sets.get(&slot.service)?;
+        let primary = set.primary()?;
+        if primary.member != slot.index || primary.generation != generation {
+            return None;
+        }
+
+        Some(Self {
+            timeline: set.timeline,
+            run: primary.run,
+            token: primary.token,
+            session: primary.session,
+            is_open: primary.is_open,
+        })
+    }
+}
+
 impl Wanted {
     /// Derives the slot's desired state from `state`; `placement` is the one on this node.
     pub fn new(state: &State, slot: &SlotId, placement: Option<&Placement>) -> Self {
         let service = state.services.get(&slot.service);
         let declared = service.map(|service| mount::with_holders(&service.spec));
-        let placed = placement.zip(service).map(|(placement, service)| Placed {
-            generation: placement.generation,
-            session: placement.session,
-            is_revoked: placement.is_revoking(),
-            on_trial: placement.on_trial,
-            update: placement.update.clone(),
-            keeps_restarting: state.must_keep_restarting(slot, placement),
-            spec: mount::with_holders(&service.running_spec(placement)),
-            recorded: placement.session.map(|_| placement.observed.clone()),
-            run: service.job.as_ref().and_then(|job| job.current()).map(|run| RunContext {
-                id: run.id,
-                attempt: run.attempts.len(),
-                scheduled: run.tick.map(|tick| tick.at),
-            }),
-            primary: state.replica_sets.get(&slot.service).and_then(|set| {
-                let primary = set
-                    .primary()
-                    .filter(|p| (p.member, p.generation) == (slot.index, placement.generation))?;
-                Some(PrimaryRole {
-                    timeline: set.timeline,
-                    run: primary.run,
-                    token: primary.token,
-                    session: primary.session,
-                    is_open: primary.is_open,
-                })
-            }),
-        });
+        let placed = match (placement, service) {
+            (Some(placement), Some(service)) => Some(Placed::new(state, slot, placement, service)),
+            _ => None,
+        };
+
+        let is_drilled =
+            placed.as_ref().is_some_and(|placed| state.failovers.is_drilled(slot, placed.generation));
+        let revoked_for = match placement.map(|placement| placement.phase) {
+            Some(Phase::Revoking { since, .. }) => state.now.since(since),
+            Some(Phase::Active | Phase::Orphaned { .. }) | None => Duration::ZERO,
+        };
+
         let has_ports = placed.as_ref().is_some_and(|placed| !placed.spec.named_ports.is_empty());
-        let node = placement.filter(|_| has_ports).and_then(|placement| state.nodes.get(&placement.node));
+        let node = match placement {
+            Some(placement) if has_ports => state.nodes.get(&placement.node),
+            _ => None,
+        };
+        let addresses = node.map(|node| node.service_addresses()).unwrap_or_default();
+
+        let socket_cluster = match &state.cluster {
+            Some(cluster) if state.has_features(features::LEVEL_16_SOCKET_NAMES) => Some(cluster.id),
+            _ => None,
+        };
+
         Self {
             judged_at: state.revision,
-            revoked_for: match placement.map(|placement| placement.phase) {
-                Some(Phase::Revoking { since, .. }) => state.now.since(since),
-                Some(Phase::Active | Phase::Orphaned { .. }) | None => Duration::ZERO,
-            },
-            loopback_address: node
-                .and_then(|node| node.service_addresses().into_iter().find(IpAddr::is_loopback)),
-            service_address: node.and_then(|node| node.service_addresses().first().copied()),
-            is_paused: state.pause.is_some(),
-            sandboxes_units: state.has_features(features::LEVEL_13_SANDBOX),
-            socket_cluster: state
-                .cluster
-                .as_ref()
-                .filter(|_| state.has_features(features::LEVEL_16_SOCKET_NAMES))
-                .map(|cluster| cluster.id),
-            is_held: state.is_held(),
-            is_drilled: placed
-                .as_ref()
-                .is_some_and(|placed| state.failovers.is_drilled(slot, placed.generation)),
             placed,
             declared,
+            is_paused: state.pause.is_some(),
+            is_held: state.is_held(),
+            is_drilled,
+            revoked_for,
+            loopback_address: addresses.iter().copied().find(IpAddr::is_loopback),
+            service_address: addresses.first().copied(),
+            sandboxes_units: state.has_features(features::LEVEL_13_SANDBOX),
+            socket_cluster,
         }
     }
 }
 
 impl Placed {
-    /// The last status that the cluster has recorded: the restart count, and whether all tasks are running.
-    pub fn before(&self) -> (u32, bool) {
-        self.recorded.as_ref().map_or((0, false), |r| (r.restarts, r.state == InstanceState::Running))
+    fn new(state: &State, slot: &SlotId, placement: &Placement, service: &Service) -> Self {
+        let is_orphaned = placement.session.is_none();
+        let current_run = service.job.as_ref().and_then(|job| job.current());
+        let run = current_run.map(|run| RunContext {
+            id: run.id,
+            attempt: run.attempts.len(),
+            scheduled: run.tick.map(|tick| tick.at),
+        });
+
+        Self {
+            generation: placement.generation,
+            session: placement.session,
+            is_revoked: placement.is_revoking(),
+            on_trial: placement.on_trial,
+            keeps_restarting: state.must_keep_restarting(slot, placement),
+            spec: mount::with_holders(&service.running_spec(placement)),
+            recorded: if is_orphaned { None } else { Some(placement.observed.clone()) },
+            primary: PrimaryRole::of(state, slot, placement.generation),
+            run,
+            update: placement.update.clone(),
+        }
+    }
+
+    pub fn prior_status(&self) -> PriorStatus {
+        let Some(recorded) = &self.recorded else { return PriorStatus::default() };
+        PriorStatus { restarts: recorded.restarts, was_running: recorded.state == InstanceState::Running }
     }
 
     /// Whether the cluster has recorded it as unhealthy, and it may have been waiting for its restart.
     pub fn was_failing_checks(&self) -> bool {
         !self.spec.mode.needs_lease()
-            && self.recorded.as_ref().is_some_and(|r| r.state == InstanceState::Unhealthy)
+            && self.recorded.as_ref().is_some_and(|recorded| recorded.state == InstanceState::Unhealthy)
     }
 
     pub fn is_exclusive(&self) -> bool {
@@ -188,6 +224,7 @@ impl Placed {
         if self.is_lease_bound() {
             return self.has_lease(view);
         }
+
         // The first start requires the placement's own session, because a rebooted host may have a stale copy of the state. An
         // instance that this guard has already run continues without a session (R13).
         has_run || (self.session.is_some() && view.session == self.session)

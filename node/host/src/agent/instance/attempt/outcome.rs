@@ -96,10 +96,11 @@ fn exited(spec: &ServiceSpec, task: &TaskName, how: ExitHow, was_ready: bool) ->
         ExitHow::Signal(signal) => (Exit::Signal(signal), SIGNALLED.saturating_add(signal)),
         ExitHow::Code(status) => (Exit::Status(status), status),
     };
+
     let why = declared.and_then(|task| start_failure(task, how, was_ready));
     RunResult {
         outcome: RunOutcome::Failed,
-        exit_code: u32::try_from(status).ok().filter(|_| !declared.is_some_and(is_holder)),
+        exit_code: if declared.is_some_and(is_holder) { None } else { u32::try_from(status).ok() },
         message: format!("task {task} {}", why.map_or(exit, Exit::NotStarted)),
     }
 }

@@ -28,7 +28,7 @@ use muster_core::state::apply::Reply;
 use muster_core::volume::{CopyId, HostCommand, VolumeCommand};
 use muster_guard::disk::RELEASE_SIGNAL;
 use muster_guard::protocol::{self as guard, Request, TaskState};
-use muster_runners::volume::protocol::Provisioned;
+use muster_runners::volume::protocol::{Change, Provisioned};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
@@ -86,6 +86,7 @@ impl AgentHandle {
         let Some(run_dir) = self.run_dir.clone() else { return };
         let addresses =
             |state: &State| state.nodes.get(&settings.node).map(|node| node.description.addresses.clone());
+
         while state.wait_for(|state| state.volumes.is_used()).await.is_ok() {
             // The endpoint for replication is derived from these. A restarted agent begins with those of its previous run.
             let known = addresses(&state.borrow());
@@ -101,6 +102,7 @@ impl AgentHandle {
                 observe_now: Notify::new(),
                 handler_calls: watch::Sender::default(),
             });
+
             let work = async { tokio::join!(pool::keep(&host), questions::serve(&host), observe(&host)) };
             tokio::select! {
                 _ = work => return,
@@ -117,6 +119,7 @@ async fn observe(host: &Arc<Host>) {
     let views = watch::Sender::<Option<Arc<View>>>::default();
     let mut tasks = JoinSet::new();
     let mut running = BTreeMap::<ServiceName, AbortHandle>::new();
+
     loop {
         let current = Arc::clone(&state.borrow_and_update());
         match View::take(current, &host.settings, identity.endpoint).await {
@@ -129,7 +132,9 @@ async fn observe(host: &Arc<Host>) {
                     }
                     is_needed
                 });
+
                 views.send_replace(Some(Arc::clone(&view)));
+
                 for service in view.services() {
                     running.entry(service.clone()).or_insert_with(|| {
                         let host = Arc::clone(host);
@@ -140,6 +145,7 @@ async fn observe(host: &Arc<Host>) {
             }
             Err(error) => tracing::warn!(%error, "cannot observe the replicated volumes"),
         }
+
         while tasks.try_join_next().is_some() {}
         tokio::select! {
             changed = state.changed() => if changed.is_err() { return },
@@ -161,7 +167,9 @@ impl Host {
     /// Commits a command, and returns once this agent's state includes it.
     async fn commit(&self, command: VolumeCommand) -> Result<(), SubmitError> {
         let Reply { revision, .. } = self.submit.submit(Command::Volume(command)).await?;
-        self.state.clone().wait_for(|state| state.revision >= revision).await.map(drop).ok();
+
+        let mut state = self.state.clone();
+        let _is_applied = state.wait_for(|state| state.revision >= revision).await.is_ok();
         Ok(())
     }
 
@@ -181,11 +189,17 @@ impl Host {
         let run_dir = &self.run_dir;
         let program =
             OneShot { guard, run_dir, subcommand, kind: "volume", subject, among_mounts: None, limit };
+
         let answer = program
             .run(request)
             .await
             .map_err(|error| format!("cannot start 'muster {subcommand}': {error}"))?;
         answer.map_err(|error| format!("'muster {subcommand}' failed: {error}"))
+    }
+
+    /// Runs `muster volume step`. The guard runs one program for each subject.
+    async fn change(&self, subject: &str, limit: Duration, change: &Change) -> Result<(), String> {
+        self.run::<Result<(), String>>("volume step", subject, limit, change).await?
     }
 
     /// V6: kills the tasks of a service whose writes are suspended and must not complete.
@@ -196,12 +210,14 @@ impl Host {
             return;
         };
         tasks.retain(|task| task.slot == slot && !matches!(task.state, TaskState::Exited { .. }));
+
         // The holders come last, because their death allows the writes to complete.
         for task in tasks.iter().rev() {
             let request = Request::StopTask { slot: slot.clone(), task: task.task.clone(), grace_ms: 0 };
             // It may have exited meanwhile.
             guard.order(request, ORDER_TIME).await.ok();
         }
+
         // The guard lets a stopped holder flush without a time limit, and that flush waits for the suspended writes. The release
         // signal ends a holder at once; the other tasks are being killed already.
         for task in tasks {

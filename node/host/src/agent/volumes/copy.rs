@@ -69,6 +69,7 @@ pub(super) async fn keep(host: Arc<Host>, identity: Arc<Identity>, service: Serv
         not_before: clock::monotonic(),
         verifying: None,
     };
+
     tokio::join!(
         changer.run(views.clone()),
         end_suspension(&host, &service, views.clone()),
@@ -101,50 +102,64 @@ impl Changer<'_> {
     async fn run(mut self, mut views: Views) {
         let mut after = clock::monotonic();
         self.host.observe_now.notify_one();
+
         while let Some(view) = view_after(&mut views, after).await {
             after = view.time;
             let Some(change) = self.decide(&view) else { continue };
-            let answer = self.host.run("volume step", self.service.as_str(), CHANGE_TIME, &change).await;
-            let error = answer.and_then(|result: Result<(), String>| result).err().map(|why| message(&why));
+
+            let result = self.host.change(self.service.as_str(), CHANGE_TIME, &change).await;
+            let error = result.err().map(|why| message(&why));
             if let Some(error) = &error {
                 tracing::warn!(service = %self.service, "cannot change the copy of the volumes: {error}");
                 self.verifying = None;
             }
             self.outcome.send_modify(|outcome| outcome.error = error);
+
             self.changes = self.changes.saturating_add(1);
+            let delay = (DELAY_STEP * self.changes.saturating_sub(PROMPT_CHANGES)).min(MAX_DELAY);
+            // The next decision needs an observation that began after this change.
             after = clock::monotonic();
-            self.not_before =
-                after + (DELAY_STEP * self.changes.saturating_sub(PROMPT_CHANGES)).min(MAX_DELAY);
+            self.not_before = after + delay;
             self.host.observe_now.notify_one();
         }
     }
 
+    /// Returns the change that is due, if any.
     fn decide(&mut self, view: &View) -> Option<Change> {
-        let resource = view.wanted.get(self.service);
         let attached = view.attached(self.service);
         if attached.is_none() && view.found.contains_key(self.service) {
-            return (view.time >= self.not_before).then(|| Change::Down(self.service.clone()));
+            // The kernel's resource is not that of the wanted copy.
+            if view.time < self.not_before {
+                return None;
+            }
+            return Some(Change::Down(self.service.clone()));
         }
-        let resource = resource?;
+
+        let resource = view.wanted.get(self.service)?;
         let seen = attached.map(|found| found.seen).unwrap_or_default();
         if self.directive != resource.directive {
             self.directive = resource.directive;
             self.changes = 0;
             self.not_before = view.time;
         }
+        let is_delayed = view.time < self.not_before;
         let needs_verification = self.follow_verification(view, resource, &seen);
+
         if next_step(&resource.directive, &seen).is_some() || needs_resize(resource, &seen) {
-            let change = || Change::Converge {
-                resource: Box::new(resource.clone()),
-                secret: self.identity.secret(resource),
-            };
-            return (view.time >= self.not_before).then(change);
+            if is_delayed {
+                return None;
+            }
+            let secret = self.identity.secret(resource);
+            return Some(Change::Converge { resource: Box::new(resource.clone()), secret });
         }
+
         if needs_verification {
-            self.verifying =
-                view.state.volumes.sets.get(self.service)?.verifying.filter(|_| view.time >= self.not_before);
+            let request = view.state.volumes.sets.get(self.service)?.verifying;
+            self.verifying = if is_delayed { None } else { request };
             return self.verifying.map(|_| Change::Verify(self.service.clone()));
         }
+
+        // No change is needed, so the error of an earlier one no longer applies.
         if seen.is_in_sync() {
             self.changes = 0;
         }
@@ -154,23 +169,31 @@ impl Changer<'_> {
 
     /// Records the result of a comparison, and returns whether this host has to start one.
     fn follow_verification(&mut self, view: &View, resource: &Resource, seen: &Observation) -> bool {
+        // The host of the first copy runs the comparison.
         let set = view.state.volumes.sets.get(self.service);
-        let is_first =
-            set.and_then(|set| set.copies.first()).is_some_and(|it| it.id.node == self.host.settings.node);
-        let request = set.and_then(|set| set.verifying).filter(|_| is_first && seen.is_in_sync());
+        let first_copy = set.and_then(|set| set.copies.first());
+        let is_first = first_copy.is_some_and(|copy| copy.id.node == self.host.settings.node);
+        let request = if is_first && seen.is_in_sync() { set.and_then(|set| set.verifying) } else { None };
+
         // A disconnection interrupts a comparison, which then starts again.
-        self.verifying.take_if(|started| Some(*started) != request);
+        if self.verifying != request {
+            self.verifying = None;
+        }
         let Some(request) = request else { return false };
+
         let minors: Vec<u32> = resource.volumes.iter().map(|volume| volume.minor).collect();
         let is_done = self.outcome.borrow().verified.is_some_and(|(done, _)| done == request);
         if is_done || view.kernel.progress(&minors).is_some() {
             return false;
         }
-        if self.verifying.is_some() {
-            let verified = Some((request, view.kernel.out_of_sync_bytes(&minors)));
-            self.outcome.send_modify(|outcome| outcome.verified = verified);
+        if self.verifying.is_none() {
+            return true;
         }
-        self.verifying.is_none()
+
+        // The comparison was started and is no longer in progress, so it has finished.
+        let verified = Some((request, view.kernel.out_of_sync_bytes(&minors)));
+        self.outcome.send_modify(|outcome| outcome.verified = verified);
+        false
     }
 }
 
@@ -178,23 +201,32 @@ impl Changer<'_> {
 /// them.
 async fn end_suspension(host: &Host, service: &ServiceName, mut views: Views) {
     let mut after = clock::monotonic();
-    let mut since = None;
+    let mut suspended_since = None;
+
     while let Some(view) = view_after(&mut views, after).await {
         after = view.time;
-        let Some(seen) = view.found.get(service).map(|found| found.seen).filter(|seen| seen.is_suspended)
-        else {
-            since = None;
-            continue;
+        let seen = match view.found.get(service) {
+            Some(found) if found.seen.is_suspended => found.seen,
+            Some(_) | None => {
+                suspended_since = None;
+                continue;
+            }
         };
-        let since = *since.get_or_insert(view.time);
-        let call = host.handler_calls.borrow().get(service).copied();
-        let call = call.filter(|call| Some(call.generation) == seen.holder && call.time > since);
-        let is_silent = view.time > call.map_or(since, |call| call.time) + HANDLER_SILENCE;
+        let since = *suspended_since.get_or_insert(view.time);
+
+        // Only a call for the present holder during this suspension counts.
+        let latest_call = host.handler_calls.borrow().get(service).copied();
+        let call = latest_call.filter(|call| Some(call.generation) == seen.holder && call.time > since);
+        let silent_since = call.map_or(since, |call| call.time);
+        let is_silent = view.time > silent_since + HANDLER_SILENCE;
         if is_silent {
             tracing::error!(%service, "writes are suspended, but DRBD's handler is not running; check 'drbdadm dump'");
         }
+
+        // This step does not depend on the directive: it follows from a suspended primary without a holder.
         let is_abandoned = next_step(&Directive::default(), &seen) == Some(Step::Abandon);
-        if is_abandoned || is_silent || call.is_some_and(|call| call.is_refused) {
+        let is_refused = call.is_some_and(|call| call.is_refused);
+        if is_abandoned || is_silent || is_refused {
             host.kill_instance(service).await;
         }
     }
@@ -204,12 +236,11 @@ async fn end_suspension(host: &Host, service: &ServiceName, mut views: Views) {
 async fn replace_peer(host: &Host, service: &ServiceName) {
     loop {
         tokio::time::sleep(REPLACEMENT_INTERVAL).await;
+
         let state = host.state();
         let node = host.settings.node;
         let is_due = state.due_replacement(service, clock::wall_now()).is_some_and(|due| due.from != node);
-        if let Some(copy) =
-            state.volumes.sets.get(service).and_then(|set| set.copy_on(node)).filter(|_| is_due)
-        {
+        if is_due && let Some(copy) = state.volumes.sets.get(service).and_then(|set| set.copy_on(node)) {
             let _repeated = host.commit(Host::command(copy.id, service, HostCommand::ReplacePeer)).await;
         }
     }

@@ -31,7 +31,10 @@ impl Identity {
         let shown = file.display().to_string();
         let key =
             blocking::run(move || read_or_create(&file)).await.unwrap_or_else(|error| Err(error.into()));
-        Ok(Self::new(address(host).await?, key.map_err(|error| format!("{shown}: {error}"))?))
+
+        let address = address(host).await?;
+        let key = key.map_err(|error| format!("{shown}: {error}"))?;
+        Ok(Self::new(address, key))
     }
 
     fn new(address: IpAddr, key: [u8; 32]) -> Self {
@@ -43,13 +46,17 @@ impl Identity {
     pub fn secret(&self, resource: &Resource) -> Option<String> {
         let own = resource.name.number;
         let peer = resource.directive.peer?;
+
         let mut hasher = blake3::Hasher::new_derive_key(SECRET_CONTEXT);
         hasher.update(self.key.diffie_hellman(&PublicKey::from(peer.endpoint.key)).as_bytes());
+
+        // Both hosts must hash the numbers in the same order.
         let mut copies = [(self.endpoint.key, own), (peer.endpoint.key, peer.number)];
         copies.sort_unstable();
         for (_, number) in copies {
             hasher.update(&number.0.to_be_bytes());
         }
+
         hasher.update(resource.name.service.as_str().as_bytes());
         Some(hasher.finalize().to_hex()[..SECRET_CHARS].to_owned())
     }
@@ -59,12 +66,16 @@ async fn address(host: &Host) -> Result<IpAddr, String> {
     if let Some(address) = host.settings.address {
         return Ok(address);
     }
+
     let state = host.state();
     let node = state.nodes.get(&host.settings.node);
     let mut found = node.and_then(|node| node.socket_addresses().first().copied());
-    if let (None, Some(name)) = (found, node.and_then(|node| node.description.addresses.first())) {
+    if found.is_none()
+        && let Some(name) = node.and_then(|node| node.description.addresses.first())
+    {
         found = tokio::net::lookup_host(name).await.ok().and_then(|mut addresses| addresses.next());
     }
+
     let why = "the node has no IP address for replication; set volumes.address in agent.toml";
     found.map(|address| address.ip()).ok_or_else(|| why.to_owned())
 }
@@ -76,8 +87,10 @@ fn read_or_create(file: &Path) -> io::Result<[u8; 32]> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(Err(_)) | Err(_) => {}
     }
+
     let mut key = [0; 32];
     getrandom::fill(&mut key).map_err(|error| io::Error::other(error.to_string()))?;
+
     let mut new = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file)?;
     new.write_all(&key)?;
     new.sync_all()?;

@@ -10,7 +10,7 @@ use muster_core::id::ServiceName;
 use muster_core::probe::{self, Probe, kind};
 use muster_core::problem::volume::NEARLY_FULL_PERCENT;
 use muster_core::volume::report::Link;
-use muster_runners::volume::protocol::Change;
+use muster_runners::volume::protocol::{Change, Resource};
 use muster_runners::volume::write_probe::{WriteProbe, Written};
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
@@ -62,7 +62,9 @@ impl<'a> Recorder<'a> {
 
     /// `None` makes the outcome unknown.
     fn set(&mut self, outcome: Option<probe::Outcome>) {
-        let was_recorded = std::mem::replace(&mut self.is_recorded, outcome.is_some());
+        let was_recorded = self.is_recorded;
+        self.is_recorded = outcome.is_some();
+
         match outcome {
             Some(outcome) => self.probes.record(self.probe.clone(), outcome),
             None if was_recorded => self.probes.forget(|probe| *probe == self.probe),
@@ -83,23 +85,32 @@ fn failed(cause: &str) -> probe::Outcome {
 
 /// The attached copy, unless its volumes are unused and another service has taken their service's name.
 fn subject<'a>(view: &'a View, service: &ServiceName) -> Option<&'a Found> {
-    let is_own = view.state.services.get(service).is_none_or(|it| !it.spec.volumes.is_empty());
-    view.attached(service).filter(|_| is_own)
+    let is_name_taken =
+        view.state.services.get(service).is_some_and(|declared| declared.spec.volumes.is_empty());
+    if is_name_taken { None } else { view.attached(service) }
 }
 
 /// Measures how long the write to each volume has been pending while DRBD had no reason to delay it.
 #[derive(Default)]
-struct Stopwatch(Vec<(Option<u64>, Instant)>);
+struct Stopwatch(Vec<TimedWrite>);
+
+#[derive(Clone, Copy)]
+struct TimedWrite {
+    /// See [`WriteProbe::pending`].
+    pending: Option<u64>,
+    since: Instant,
+}
 
 impl Stopwatch {
     fn has_hung_write(&mut self, writes: &[WriteProbe], is_excused: bool, now: Instant) -> bool {
-        self.0.resize(writes.len(), (None, now));
+        self.0.resize(writes.len(), TimedWrite { pending: None, since: now });
         for (timed, write) in self.0.iter_mut().zip(writes) {
-            if is_excused || timed.0 != write.pending {
-                *timed = (write.pending, now);
+            if is_excused || timed.pending != write.pending {
+                *timed = TimedWrite { pending: write.pending, since: now };
             }
         }
-        self.0.iter().any(|(pending, since)| pending.is_some() && now > *since + HUNG_AFTER)
+
+        self.0.iter().any(|timed| timed.pending.is_some() && now > timed.since + HUNG_AFTER)
     }
 }
 
@@ -117,16 +128,49 @@ fn mounted_outcome(writes: &[WriteProbe], is_hung: bool) -> Option<probe::Outcom
 
 /// The outcome of the writes to the pool, which [`super::mark`] makes.
 fn pool_outcome(outcome: &Outcome, now: Instant) -> Option<probe::Outcome> {
+    let is_hung = outcome.marking_since.is_some_and(|since| now > since + HUNG_AFTER);
     match &outcome.mark_result {
         Some(Err(why)) => Some(failed(&format!("{why}; check the pool and the kernel log of that host"))),
-        _ if outcome.marking_since.is_some_and(|since| now > since + HUNG_AFTER) => Some(failed(HUNG)),
-        result => result.as_ref().map(|_| probe::Outcome::Passed),
+        _ if is_hung => Some(failed(HUNG)),
+        Some(Ok(())) => Some(probe::Outcome::Passed),
+        None => None,
     }
+}
+
+/// The outcome of the `write` probe. It fails if either kind of write fails.
+fn write_outcome(
+    mounted: Option<probe::Outcome>,
+    pool: Option<probe::Outcome>,
+    has_holder: bool,
+) -> Option<probe::Outcome> {
+    match (mounted, pool) {
+        (Some(failure @ probe::Outcome::Failed(_)), _) | (_, Some(failure @ probe::Outcome::Failed(_))) => {
+            Some(failure)
+        }
+        // A mounted copy passes only once its file systems have been written too.
+        (None, _) if has_holder => None,
+        (_, pool) => pool,
+    }
+}
+
+fn space_outcome(view: &View, service: &ServiceName) -> Option<probe::Outcome> {
+    for (result, resource) in [(Written::NoInodes, "inodes"), (Written::NoSpace, "space")] {
+        if let Some(volume) = volume_with(view, service, |write| write.result == Some(result)) {
+            return Some(failed(&format!("{volume} has no free {resource}")));
+        }
+    }
+    None
+}
+
+fn inodes_outcome(view: &View, service: &ServiceName) -> Option<probe::Outcome> {
+    let volume = volume_with(view, service, |write| write.has_few_inodes)?;
+    Some(failed(&format!("{volume} uses at least {NEARLY_FULL_PERCENT}% of its inodes")))
 }
 
 /// Names the first volume whose probe has this result.
 fn volume_with(view: &View, service: &ServiceName, has: impl Fn(&WriteProbe) -> bool) -> Option<String> {
-    let (found, resource) = subject(view, service).zip(view.wanted.get(service))?;
+    let found = subject(view, service)?;
+    let resource = view.wanted.get(service)?;
     let volume = resource.volumes.iter().find(|volume| found.writes.get(&volume.minor).is_some_and(&has))?;
     Some(format!("volume {service}/{}", volume.name))
 }
@@ -137,39 +181,37 @@ async fn follow_writes(
     mut views: Views,
     outcome: watch::Receiver<Outcome>,
 ) {
-    let [mut write, mut space, mut inodes] =
-        [kind::WRITE, kind::SPACE, kind::INODES].map(|kind| Recorder::new(host, kind, service));
+    let mut write = Recorder::new(host, kind::WRITE, service);
+    let mut space = Recorder::new(host, kind::SPACE, service);
+    let mut inodes = Recorder::new(host, kind::INODES, service);
     let mut after = clock::monotonic();
     let mut stopwatch = Stopwatch::default();
     let mut link = None;
+
     while let Some(view) = view_after(&mut views, after).await {
         after = view.time;
-        write.set(subject(&view, service).and_then(|found| {
-            let writes: Vec<WriteProbe> = found.writes.values().copied().collect();
-            let is_excused = link.replace(found.seen.link) != Some(found.seen.link)
+
+        if let Some(found) = subject(&view, service) {
+            let has_link_changed = link != Some(found.seen.link);
+            link = Some(found.seen.link);
+            let is_resynchronising =
+                view.kernel.progress(&found.record.minors).is_some_and(|progress| !progress.is_verification);
+            let is_excused = has_link_changed
                 || found.seen.is_suspended
-                || view.kernel.progress(&found.record.minors).is_some_and(|it| !it.is_verification)
+                || is_resynchronising
                 || host.agent.guard_view().is_suspended();
-            let mounted = mounted_outcome(&writes, stopwatch.has_hung_write(&writes, is_excused, view.time));
+
+            let writes: Vec<WriteProbe> = found.writes.values().copied().collect();
+            let is_hung = stopwatch.has_hung_write(&writes, is_excused, view.time);
+            let mounted = mounted_outcome(&writes, is_hung);
             let pool = pool_outcome(&outcome.borrow(), view.time);
-            match (mounted, pool) {
-                (Some(failure @ probe::Outcome::Failed(_)), _)
-                | (_, Some(failure @ probe::Outcome::Failed(_))) => Some(failure),
-                (None, _) if found.seen.holder.is_some() => None,
-                (_, pool) => pool,
-            }
-        }));
-        let lacking = |result, resource| {
-            let volume = volume_with(&view, service, |write| write.result == Some(result))?;
-            Some(failed(&format!("{volume} has no free {resource}")))
-        };
-        space.set(lacking(Written::NoInodes, "inodes").or_else(|| lacking(Written::NoSpace, "space")));
-        let scarce = volume_with(&view, service, |write| write.has_few_inodes);
-        inodes.set(
-            scarce.map(|volume| {
-                failed(&format!("{volume} uses at least {NEARLY_FULL_PERCENT}% of its inodes"))
-            }),
-        );
+            write.set(write_outcome(mounted, pool, found.seen.holder.is_some()));
+        } else {
+            write.set(None);
+        }
+
+        space.set(space_outcome(&view, service));
+        inodes.set(inodes_outcome(&view, service));
     }
 }
 
@@ -180,17 +222,17 @@ async fn test_drbd(host: &Host, service: &ServiceName, mut views: Views) {
     let mut due = clock::monotonic();
     let mut failures = 0_u32;
     let mut connection = None;
+
     while let Some(view) = view_after(&mut views, after).await {
         after = view.time;
         let attached = subject(&view, service).zip(view.wanted.get(service));
-        // DRBD listens only until it is connected. Before that, it would accept the probe's connection and log an error.
-        let ends =
-            attached.filter(|(found, _)| found.seen.link == Link::Connected).and_then(|(_, resource)| {
-                let peer = resource.directive.peer?.endpoint.address;
-                Some((resource.endpoint.address, SocketAddr::new(peer, resource.port)))
-            });
-        match ends {
-            None => (connection, due, failures) = (None, view.time, 0),
+
+        match attached.and_then(|(found, resource)| connected_ends(found, resource)) {
+            None => {
+                connection = None;
+                due = view.time;
+                failures = 0;
+            }
             Some((own, peer)) if view.time >= due => {
                 if reaches(own, peer).await {
                     connection = Some(probe::Outcome::Passed);
@@ -200,6 +242,7 @@ async fn test_drbd(host: &Host, service: &ServiceName, mut views: Views) {
                     due = view.time + CONNECTION_TIME;
                     failures = failures.saturating_add(1);
                 }
+
                 if failures >= CONNECTION_ATTEMPTS {
                     connection = Some(failed(&format!(
                         "{peer} does not answer a new connection, so DRBD may be unable to reconnect; allow this TCP port in \
@@ -210,12 +253,27 @@ async fn test_drbd(host: &Host, service: &ServiceName, mut views: Views) {
             }
             Some(_) => {}
         }
+
         let provisioned = host.provisioned.borrow().clone();
-        let inspected =
-            attached.and_then(|(_, resource)| provisioned.copies.iter().find(|it| it.name == resource.name));
-        recorder
-            .set(inspected.and_then(|it| it.obstacle.as_deref().map(failed).or_else(|| connection.clone())));
+        let inspected = attached
+            .and_then(|(_, resource)| provisioned.copies.iter().find(|copy| copy.name == resource.name));
+        let outcome = inspected.and_then(|allocation| match &allocation.obstacle {
+            Some(cause) => Some(failed(cause)),
+            None => connection.clone(),
+        });
+        recorder.set(outcome);
     }
+}
+
+/// This host's address and the peer's, while DRBD is connected.
+fn connected_ends(found: &Found, resource: &Resource) -> Option<(IpAddr, SocketAddr)> {
+    // DRBD listens only until it is connected. Before that, it would accept the probe's connection and log an error.
+    if found.seen.link != Link::Connected {
+        return None;
+    }
+
+    let peer = resource.directive.peer?.endpoint.address;
+    Some((resource.endpoint.address, SocketAddr::new(peer, resource.port)))
 }
 
 /// A refusal shows that the packets arrive, because the peer's DRBD does not listen while it is connected.
@@ -225,9 +283,12 @@ async fn reaches(own: IpAddr, peer: SocketAddr) -> bool {
         socket.bind(SocketAddr::new(own, 0))?;
         socket.connect(peer).await
     };
-    let result: io::Result<_> =
-        tokio::time::timeout(CONNECTION_TIME, connect).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-    result.err().is_none_or(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+
+    match tokio::time::timeout(CONNECTION_TIME, connect).await {
+        Ok(Ok(_stream)) => true,
+        Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
+        Err(_elapsed) => false,
+    }
 }
 
 /// Detaches the disk of a primary whose file system refuses writes. Its holder then exits, as after a disk failure.
@@ -239,16 +300,17 @@ async fn fail_over(host: &Host, service: &ServiceName, mut views: Views) {
     while let Some(view) = view_after(&mut views, after).await {
         after = view.time;
         let refusing = volume_with(&view, service, |write| write.result == Some(Written::Refused));
-        let Some(volume) = refusing.filter(|_| view.state.may_give_up_disk(service, host.settings.node))
-        else {
+        let Some(volume) = refusing else { continue };
+        if !view.state.may_give_up_disk(service, host.settings.node) {
             continue;
-        };
+        }
+
         tracing::error!(%service, "{volume} refuses writes; detaching its disk, so that the service fails over");
         let change = Change::Detach(service.clone());
-        let answer = host.run("volume step", &format!("{service}/detach"), DETACH_TIME, &change).await;
-        if let Err(error) = answer.and_then(|result: Result<(), String>| result) {
+        if let Err(error) = host.change(&format!("{service}/detach"), DETACH_TIME, &change).await {
             tracing::warn!(%service, "cannot detach the disk: {error}");
         }
+
         host.observe_now.notify_one();
         after = clock::monotonic() + DETACH_PAUSE;
     }

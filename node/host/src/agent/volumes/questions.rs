@@ -43,13 +43,16 @@ async fn accept(host: &Arc<Host>, connections: &mut JoinSet<()>) -> io::Result<s
     let _absent = std::fs::remove_file(&path);
     let listener = UnixListener::bind(&path)?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
+
     loop {
         let (stream, _) = listener.accept().await?;
         while connections.try_join_next().is_some() {}
         if connections.len() < MAX_CONNECTIONS {
             let host = Arc::clone(host);
-            connections
-                .spawn(async move { drop(tokio::time::timeout(ANSWER_TIME, converse(&host, stream)).await) });
+            connections.spawn(async move {
+                // The sender repeats a request that got no answer.
+                let _answered = tokio::time::timeout(ANSWER_TIME, converse(&host, stream)).await;
+            });
         }
     }
 }
@@ -57,6 +60,7 @@ async fn accept(host: &Arc<Host>, connections: &mut JoinSet<()>) -> io::Result<s
 async fn converse(host: &Host, mut stream: UnixStream) -> io::Result<()> {
     let mut question = Vec::new();
     (&mut stream).take(MAX_QUESTION_BYTES).read_to_end(&mut question).await?;
+
     let answer = match serde_json::from_slice(&question)? {
         Question::Resource(service) => resource(host, &service).await,
         Question::Exclude(service, generation) => exclude(host, &service, generation).await,
@@ -73,6 +77,7 @@ async fn converse(host: &Host, mut stream: UnixStream) -> io::Result<()> {
             commit(host, &service, HostCommand::FinishRestore(generation, volume)).await
         }
     };
+
     stream.write_all(&serde_json::to_vec(&answer)?).await
 }
 
@@ -84,8 +89,11 @@ async fn resource(host: &Host, service: &ServiceName) -> Answer {
     let Some(identity) = host.await_identity().await else {
         return Answer::Wait("the agent is stopping".to_owned());
     };
-    let resource = view::resource(&host.state(), service, &host.settings, identity.endpoint);
-    resource.map_or_else(|| no_copy(service), |resource| Answer::Resource(Box::new(resource)))
+
+    match view::resource(&host.state(), service, &host.settings, identity.endpoint) {
+        Some(resource) => Answer::Resource(Box::new(resource)),
+        None => no_copy(service),
+    }
 }
 
 /// V3. With `when_alone = "wait"`, the handler asks until the peer is back, so those requests stay out of the log.
@@ -98,17 +106,20 @@ async fn exclude(host: &Host, service: &ServiceName, generation: Generation) -> 
     } else {
         earlier.and_then(|call| call.frozen_at)
     };
-    let record = |is_refused| {
+
+    // V6: the instance is killed if the handler stops asking, or is refused.
+    let record_call = |is_refused| {
         let call = HandlerCall { time: clock::monotonic(), generation, is_refused, frozen_at };
         host.handler_calls.send_modify(|calls| {
             calls.insert(service.clone(), call);
         });
     };
-    record(false);
+    record_call(false);
+
     let state = host.state();
-    let waits = state.services.get(service).is_some_and(|it| it.spec.waits_for_both_copies())
+    let waits = state.services.get(service).is_some_and(|declared| declared.spec.waits_for_both_copies())
         && state.volumes.sets.get(service).is_some_and(|set| set.waits_for_peer(host.settings.node));
-    let placement = state.volume_placement(service).filter(|it| it.generation == generation);
+    let placement = state.volume_placement(service).filter(|placement| placement.generation == generation);
     let answer = match placement.map(|placement| placement.phase) {
         Some(Phase::Active) | None if waits => Answer::Wait(Denied::Waits.to_string()),
         // Its tasks cannot exit while their writes are suspended.
@@ -119,9 +130,10 @@ async fn exclude(host: &Host, service: &ServiceName, generation: Generation) -> 
         }
         Some(_) | None => commit(host, service, HostCommand::Exclude(generation)).await,
     };
+
     if let Answer::Refused(why) = &answer {
         tracing::warn!(%service, "the volumes may not be written without the other copy: {why}");
-        record(true);
+        record_call(true);
         host.observe_now.notify_one();
     }
     answer
@@ -134,6 +146,7 @@ async fn commit(host: &Host, service: &ServiceName, command: HostCommand) -> Ans
         let is_recent = host.identity.borrow().is_some();
         return if is_recent { no_copy(service) } else { Answer::Wait("the agent is starting".to_owned()) };
     };
+
     match host.submit.submit(Command::Volume(Host::command(copy.id, service, command))).await {
         Ok(_) => Answer::Done,
         Err(SubmitError::Refused(Refusal::Volume { why, .. })) if why == Denied::Waits.to_string() => {

@@ -44,28 +44,51 @@ pub(super) struct Found {
     pub writes: BTreeMap<u32, WriteProbe>,
 }
 
+impl Found {
+    /// Observes a resource. `wanted` is the copy that the state has for its service on this host.
+    fn observe(record: Record, wanted: Option<&Resource>, kernel: &Kernel) -> io::Result<Self> {
+        let seen = match wanted {
+            Some(resource) => record.observe_for(resource, kernel)?,
+            None => record.observe(kernel)?,
+        };
+        let has_holder = seen.holder.is_some();
+
+        let mut devices = BTreeMap::new();
+        for &minor in &record.minors {
+            let bytes = kernel::device_bytes(minor);
+            let usage = if has_holder { record::usage(minor) } else { None };
+            devices.insert(minor, (bytes, usage));
+        }
+
+        let mut writes = BTreeMap::new();
+        if seen.is_primary && has_holder {
+            for &minor in &record.minors {
+                if let Some(probe) = record::write_probe(minor) {
+                    writes.insert(minor, probe);
+                }
+            }
+        }
+
+        Ok(Self { record, seen, devices, writes })
+    }
+}
+
 impl View {
     pub async fn take(state: Arc<State>, settings: &Settings, endpoint: Endpoint) -> io::Result<Self> {
         let time = clock::monotonic();
         let wanted = resources(&state, settings, endpoint);
+
         let observe = move || {
             let records = Record::all()?;
             let kernel = Kernel::read()?;
+
             let mut found = BTreeMap::new();
             for record in records {
                 let service = record.name.service.clone();
-                let seen = match wanted.get(&service) {
-                    Some(resource) => record.observe_for(resource, &kernel)?,
-                    None => record.observe(&kernel)?,
-                };
-                let device =
-                    |minor| (kernel::device_bytes(minor), seen.holder.and_then(|_| record::usage(minor)));
-                let devices = record.minors.iter().map(|minor| (*minor, device(*minor))).collect();
-                let mounted = record.minors.iter().filter(|_| seen.is_primary && seen.holder.is_some());
-                let writes =
-                    mounted.filter_map(|minor| Some((*minor, record::write_probe(*minor)?))).collect();
-                found.insert(service, Found { record, seen, devices, writes });
+                let observed = Found::observe(record, wanted.get(&service), &kernel)?;
+                found.insert(service, observed);
             }
+
             Ok(Self { state, time, kernel, mounted: Mounted::read(), wanted, found })
         };
         blocking::run(observe).await?
@@ -113,50 +136,62 @@ pub(super) fn resource(
 ) -> Option<Resource> {
     let node = settings.node;
     let set = state.volumes.sets.get(service)?;
-    let name = copy_name(state, service, set.copy_on(node)?.id.number);
+    let copy = set.copy_on(node)?;
     let placement = state.volume_placement(service).filter(|placement| placement.node == node);
-    let waits = state.services.get(service).is_some_and(|it| it.spec.waits_for_both_copies());
+
     // The primary disconnects from a host without a session, instead of waiting for DRBD's timeouts when it goes down.
+    let waits = state.services.get(service).is_some_and(|declared| declared.spec.waits_for_both_copies());
     let is_wanted = |peer: NodeId| placement.is_none() || waits || state.session_of(peer).is_some();
     let peer = set.peer_of(node).map(|peer| peer.id.node).filter(|peer| is_wanted(*peer));
-    let peer = peer.and_then(|peer| state.volumes.pools.get(&peer)?.endpoint);
-    let placement = placement.filter(|placement| placement.phase == Phase::Active);
-    let describe = |minor, volume: &muster_core::volume::Volume| {
-        let import =
-            state.volumes.imports.get(&VolumeId { service: service.clone(), volume: volume.name.clone() });
-        Volume {
-            name: volume.name.clone(),
-            minor,
-            file_system: volume.file_system,
-            wanted_bytes: volume.wanted_bytes,
-            agreed_bytes: volume.agreed_bytes,
-            is_formatted: volume.is_formatted,
-            is_restoring: volume.snapshot.is_some_and(|snapshot| snapshot.restore.is_some()),
-            import: import.filter(|import| import.node == node).map(|import| import.source.clone()),
-            snapshot: volume
-                .snapshot
-                .filter(|snapshot| snapshot.node == node)
-                .map(|snapshot| snapshot.request),
-        }
-    };
+    let peer_endpoint = peer.and_then(|peer| state.volumes.pools.get(&peer)?.endpoint);
+
+    let active = placement.filter(|placement| placement.phase == Phase::Active);
+    let directive = set.directive(node, active.map(|placement| placement.generation), peer_endpoint)?;
+
     let mut volumes = Vec::new();
     let mut pending = Vec::new();
     for (minor, volume) in set.minors() {
+        let described = describe_volume(state, service, node, minor, volume);
         match volume.pending_since {
-            Some(since) => pending.push(PendingVolume { volume: describe(minor, volume), since }),
-            None => volumes.push(describe(minor, volume)),
+            Some(since) => pending.push(PendingVolume { volume: described, since }),
+            None => volumes.push(described),
         }
     }
 
     Some(Resource {
         pool: settings.pool.clone(),
-        name,
+        name: copy_name(state, service, copy.id.number),
         volumes,
         pending,
         port: set.port(),
-        kept: set.kept_of(set.copy_on(node)?).map(|kept| kept.request),
-        mark: set.copy_on(node)?.mark,
+        kept: set.kept_of(copy).map(|kept| kept.request),
+        mark: copy.mark,
         endpoint,
-        directive: set.directive(node, placement.map(|placement| placement.generation), peer)?,
+        directive,
     })
+}
+
+/// Describes a volume for the programs on `node`. Imports and snapshots on other hosts are left out.
+fn describe_volume(
+    state: &State,
+    service: &ServiceName,
+    node: NodeId,
+    minor: u32,
+    volume: &muster_core::volume::Volume,
+) -> Volume {
+    let id = VolumeId { service: service.clone(), volume: volume.name.clone() };
+    let own_import = state.volumes.imports.get(&id).filter(|import| import.node == node);
+    let own_snapshot = volume.snapshot.filter(|snapshot| snapshot.node == node);
+
+    Volume {
+        name: volume.name.clone(),
+        minor,
+        file_system: volume.file_system,
+        wanted_bytes: volume.wanted_bytes,
+        agreed_bytes: volume.agreed_bytes,
+        is_formatted: volume.is_formatted,
+        is_restoring: volume.snapshot.is_some_and(|snapshot| snapshot.restore.is_some()),
+        import: own_import.map(|import| import.source.clone()),
+        snapshot: own_snapshot.map(|snapshot| snapshot.request),
+    }
 }

@@ -9,7 +9,7 @@ use muster_config::Config;
 use muster_core::id::SlotId;
 use muster_guard::protocol::codec::{FrameDecoder, encode_frame};
 use muster_guard::protocol::{
-    Binding, ClientRole, GuardFrame, Hello, LeasePhase, LinkStatus, Outcome, PROTOCOL_HIGHEST,
+    Binding, ClientRole, GuardFrame, Hello, LeasePhase, LeaseStatus, LinkStatus, Outcome, PROTOCOL_HIGHEST,
     PROTOCOL_LOWEST, Reply, Request, RequestFrame, TaskReport, TaskState,
 };
 use muster_host::agent::daemons::Daemon;
@@ -32,7 +32,9 @@ pub(crate) fn local_guard(config: &Config) -> LocalGuard {
 /// Returns whether a guard is running and has ever held a session.
 pub(crate) async fn has_session(guard: &dyn GuardConnector) -> io::Result<bool> {
     let Some(mut connection) = Connection::open(guard, ClientRole::Observer).await? else { return Ok(false) };
-    Ok(matches!(connection.call(Request::LeaseStatus).await?, Reply::Lease(lease) if lease.session.is_some()))
+
+    let reply = connection.call(Request::LeaseStatus).await?;
+    Ok(matches!(reply, Reply::Lease(lease) if lease.session.is_some()))
 }
 
 /// Returns the guard's links to the voters; none if no guard is running.
@@ -40,35 +42,20 @@ pub(crate) async fn links(guard: &dyn GuardConnector) -> io::Result<Vec<LinkStat
     let Some(mut connection) = Connection::open(guard, ClientRole::Observer).await? else {
         return Ok(Vec::new());
     };
-    let Reply::Lease(lease) = connection.call(Request::LeaseStatus).await? else {
-        return Err(io::Error::other("the guard's response does not match the request"));
-    };
-    Ok(lease.links)
+    Ok(connection.lease_status().await?.links)
 }
 
 /// Has the guard kill its exclusive tasks, and waits up to `limit` until they are cleaned up. Other tasks keep running.
 /// Without a guard there are no tasks.
 pub(crate) async fn end(guard: &dyn GuardConnector, limit: Duration) -> io::Result<()> {
     let Some(mut connection) = Connection::open(guard, ClientRole::Agent).await? else { return Ok(()) };
-    let ending = async {
-        loop {
-            let Reply::Lease(lease) = connection.call(Request::LeaseStatus).await? else {
-                return Err(io::Error::other("the guard's response does not match the request"));
-            };
-            match lease.session {
-                Some(session) if lease.phase < LeasePhase::Killing => {
-                    drop(connection.call(Request::CloseSession { session }).await?)
-                }
-                Some(_) if lease.phase == LeasePhase::Killing => tokio::time::sleep(POLL_INTERVAL).await,
-                // The successor of a crashed guard has no session, but may still be cleaning up.
-                None if connection.has_exclusive_tasks().await? => tokio::time::sleep(POLL_INTERVAL).await,
-                Some(_) | None => return Ok(()),
-            }
+
+    match tokio::time::timeout(limit, connection.end_session()).await {
+        Ok(result) => result,
+        Err(_elapsed) => {
+            Err(io::Error::other(format!("exclusive tasks were not cleaned up within {} s", limit.as_secs())))
         }
-    };
-    let late =
-        || io::Error::other(format!("exclusive tasks were not cleaned up within {} s", limit.as_secs()));
-    tokio::time::timeout(limit, ending).await.map_err(|_| late())?
+    }
 }
 
 /// Stops the voter process, which would otherwise keep renewing the leases of this host's cluster.
@@ -77,9 +64,12 @@ pub(crate) async fn stop_voter(guard: &dyn GuardConnector) -> io::Result<()> {
         return Ok(());
     };
     let Some(process) = lease_voter::Connection::open(&path).transpose() else { return Ok(()) };
-    if matches!(muster_base::blocking::run(move || process?.stop()).await, Ok(Ok(()))) {
+
+    let stopped = muster_base::blocking::run(move || process?.stop()).await;
+    if matches!(stopped, Ok(Ok(()))) {
         return Ok(());
     }
+
     // The process may have exited meanwhile, which the wait shows.
     let _killed = stop_daemons(guard, &[Daemon::Voter.slot()], 0).await;
     let exit = async {
@@ -100,8 +90,10 @@ pub(crate) async fn stop_balancer(guard: &dyn GuardConnector) -> io::Result<()> 
 async fn stop_daemons(guard: &dyn GuardConnector, slots: &[SlotId], grace_ms: u64) -> io::Result<()> {
     let Some(mut connection) = Connection::open(guard, ClientRole::Agent).await? else { return Ok(()) };
     let Reply::Tasks(tasks) = connection.call(Request::ListTasks).await? else {
-        return Err(io::Error::other("the guard's response does not match the request"));
+        return Err(unexpected_reply());
     };
+
+    // A failure does not keep the remaining daemons from being stopped. The first one is returned.
     let mut result = Ok(());
     for TaskReport { slot, task, state, .. } in tasks {
         if slots.contains(&slot) && !matches!(state, TaskState::Exited { .. }) {
@@ -123,6 +115,10 @@ pub(crate) async fn check_nothing_is_left(guard: &LocalGuard) -> io::Result<()> 
     Ok(())
 }
 
+fn unexpected_reply() -> io::Error {
+    io::Error::other("the guard's response does not match the request")
+}
+
 struct Connection {
     stream: Box<dyn GuardStream>,
     decoder: FrameDecoder,
@@ -139,6 +135,7 @@ impl Connection {
             }
             Err(error) => return Err(error),
         };
+
         let mut connection = Self { stream, decoder: FrameDecoder::new(), last_id: 0 };
         let name = format!("muster recover {}", muster_guard::version::get());
         let hello = Hello { lowest: PROTOCOL_LOWEST, highest: PROTOCOL_HIGHEST, role, events: false, name };
@@ -146,17 +143,43 @@ impl Connection {
         Ok(Some(connection))
     }
 
+    async fn lease_status(&mut self) -> io::Result<LeaseStatus> {
+        match self.call(Request::LeaseStatus).await? {
+            Reply::Lease(lease) => Ok(lease),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    /// Closes the guard's session, and waits until no exclusive task remains.
+    async fn end_session(&mut self) -> io::Result<()> {
+        loop {
+            let lease = self.lease_status().await?;
+            match lease.session {
+                Some(session) if lease.phase < LeasePhase::Killing => {
+                    self.call(Request::CloseSession { session }).await?;
+                }
+                Some(_) if lease.phase == LeasePhase::Killing => tokio::time::sleep(POLL_INTERVAL).await,
+                // The successor of a crashed guard has no session, but may still be cleaning up.
+                None if self.has_exclusive_tasks().await? => tokio::time::sleep(POLL_INTERVAL).await,
+                Some(_) | None => return Ok(()),
+            }
+        }
+    }
+
     async fn has_exclusive_tasks(&mut self) -> io::Result<bool> {
         let remains = |task: &TaskReport| {
             (task.binding == Binding::Exclusive || task.primary)
                 && !matches!(task.state, TaskState::Exited { .. })
         };
-        Ok(matches!(self.call(Request::ListTasks).await?, Reply::Tasks(tasks) if tasks.iter().any(remains)))
+
+        let reply = self.call(Request::ListTasks).await?;
+        Ok(matches!(reply, Reply::Tasks(tasks) if tasks.iter().any(remains)))
     }
 
     async fn call(&mut self, request: Request) -> io::Result<Reply> {
         self.last_id += 1;
         let frame = encode_frame(&RequestFrame { id: self.last_id, request }).map_err(io::Error::other)?;
+
         let exchange = async {
             self.stream.write_all(&frame).await?;
             self.reply().await

@@ -46,11 +46,13 @@ pub async fn run(handles: Handles, stop: CancellationToken) {
 async fn lead(handles: &Handles) {
     let mut states = handles.published.state.clone();
     let mut fencer = Fencer::new(handles, states.borrow().revision);
+
     loop {
         let state = states.borrow().clone();
         fencer.continue_attempts(&state);
         fencer.begin_automatic_fences(&state);
         fencer.expire_watchdogs(&state);
+
         let changed = async { states.wait_for(|now| now.topology != state.topology).await.is_ok() };
         tokio::select! {
             is_running = changed => if !is_running { return },
@@ -82,8 +84,14 @@ struct Fencer<'a> {
 
 impl<'a> Fencer<'a> {
     fn new(handles: &'a Handles, inherited: Revision) -> Self {
-        let (jobs, busy, retries, watchdogs) = Default::default();
-        Self { handles, inherited, jobs, busy, retries, watchdogs }
+        Self {
+            handles,
+            inherited,
+            jobs: JoinSet::new(),
+            busy: BTreeSet::new(),
+            retries: BTreeMap::new(),
+            watchdogs: BTreeMap::new(),
+        }
     }
 
     fn may_start(&self, node: NodeId, limit: usize) -> bool {
@@ -127,6 +135,7 @@ impl<'a> Fencer<'a> {
                 self.spawn(Subject::Node(node), job);
             }
         }
+
         for (node, device) in state.awaiting_unfence() {
             if self.may_start(node, MAX_JOBS) {
                 let command = begin(state, node, FencePurpose::Unfence, &device.config.name);
@@ -135,9 +144,11 @@ impl<'a> Fencer<'a> {
         }
     }
 
+    /// R21: proposes a fence for each node that has a held slot, once a device is due.
     fn begin_automatic_fences(&mut self, state: &State) {
         let nodes: BTreeSet<NodeId> = state.fencing.holds.values().map(|hold| hold.node).collect();
         self.retries.retain(|node, _| nodes.contains(node));
+
         for node in nodes {
             if !self.may_start(node, MAX_AUTOMATIC_JOBS)
                 || state.fencing.attempts.contains_key(&node)
@@ -145,10 +156,13 @@ impl<'a> Fencer<'a> {
             {
                 continue;
             }
+
             let devices = state.automatic_fence_devices(node);
             let names = devices.iter().map(|device| device.config.name.as_str());
-            if let Some(device) = self.retries.entry(node).or_default().take_due(names, clock::monotonic()) {
-                self.spawn_proposal(Subject::Node(node), begin(state, node, FencePurpose::Automatic, device));
+            let retries = self.retries.entry(node).or_default();
+            if let Some(device) = retries.take_due(names, clock::monotonic()) {
+                let command = begin(state, node, FencePurpose::Automatic, device);
+                self.spawn_proposal(Subject::Node(node), command);
             }
         }
     }
@@ -159,6 +173,7 @@ impl<'a> Fencer<'a> {
         let waits: BTreeMap<SessionId, Duration> =
             holds.filter_map(|hold| Some((hold.session, hold.watchdog_wait()?))).collect();
         self.watchdogs.retain(|session, _| waits.contains_key(session));
+
         let now = clock::monotonic();
         for (session, wait) in waits {
             let since = *self.watchdogs.entry(session).or_insert(now);

@@ -27,7 +27,8 @@ pub(super) enum Position {
 /// # Errors
 /// The cause, free of secrets and control characters.
 pub(super) async fn switch(
-    (state, keyring): (&State, &Keyring),
+    state: &State,
+    keyring: &Keyring,
     config: &DeviceConfig,
     node: &NodeName,
     position: Position,
@@ -38,21 +39,26 @@ pub(super) async fn switch(
         let value = secrets::open(state, keyring, name, secret).map_err(|error| error.to_string())?;
         opened.push((parameter, name, value));
     }
-    let mut hidden = Vec::new();
+
+    let mut parameters: Vec<(&str, &str)> =
+        config.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    let mut secret_values = Vec::new();
     for (parameter, name, value) in &opened {
         // A line break would start another parameter.
-        let value = str::from_utf8(value).ok().filter(|value| !value.contains(char::is_control));
-        let unusable = || format!("secret {name} contains a line break or another control character");
-        hidden.push((parameter.as_str(), value.ok_or_else(unusable)?));
+        let text = str::from_utf8(value).ok().filter(|text| !text.contains(char::is_control));
+        let Some(text) = text else {
+            return Err(format!("secret {name} contains a line break or another control character"));
+        };
+        parameters.push((parameter.as_str(), text));
+        secret_values.push(text);
     }
+
     let plug = config.plugs.get(node).ok_or_else(|| format!("the device does not name node {node}"))?;
-    let plain = config.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let plug = (!plug.is_empty()).then_some(("plug", plug.as_str()));
-    let agent = Agent {
-        config,
-        parameters: plain.chain(hidden.iter().copied()).chain(plug).collect(),
-        secrets: hidden.iter().map(|(_, value)| *value).collect(),
-    };
+    if !plug.is_empty() {
+        parameters.push(("plug", plug.as_str()));
+    }
+
+    let agent = Agent { config, parameters, secrets: secret_values };
     agent.switch(position).await
 }
 
@@ -60,6 +66,7 @@ pub(super) async fn switch(
 struct Agent<'a> {
     config: &'a DeviceConfig,
     parameters: Vec<(&'a str, &'a str)>,
+    /// The values that must not appear in a message.
     secrets: Vec<&'a str>,
 }
 
@@ -69,10 +76,13 @@ impl Agent<'_> {
             Position::On => ("on", STATUS_ON, STATUS_OFF),
             Position::Off => ("off", STATUS_OFF, STATUS_ON),
         };
+
         let switched = self.run(action).await?;
         if !switched.status.is_some_and(|status| status.success()) {
             return Err(self.failure(action, &switched));
         }
+
+        // R20: the success of the action alone is no evidence.
         let read = self.run("status").await?;
         match read.status.and_then(|status| status.code()) {
             Some(code) if code == wanted => Ok(()),
@@ -95,6 +105,7 @@ impl Agent<'_> {
     async fn run(&self, action: &str) -> Result<Finished, String> {
         let lines = self.parameters.iter().copied().chain([("action", action)]);
         let input: Vec<&str> = lines.flat_map(|(name, value)| [name, "=", value, "\n"]).collect();
+
         let finished = spawn(self.config)?.finish(&input, self.config.timeout, &self.secrets).await;
         finished.map_err(|error| format!("cannot wait for the agent: {error}"))
     }
@@ -107,6 +118,7 @@ impl Agent<'_> {
 fn spawn(config: &DeviceConfig) -> Result<Process, String> {
     let missing = || format!("{} is not installed on the leader; install it on every voter", config.agent);
     let path = config.agent_paths().into_iter().find(|path| Path::new(path).is_file()).ok_or_else(missing)?;
+
     let mut command = Command::new(&path);
     command.env_clear().env("PATH", AGENT_DIRECTORIES.join(":")).env("LC_ALL", "C.UTF-8").current_dir("/");
     Process::spawn(command).map_err(|error| format!("cannot run {path}: {error}"))

@@ -53,6 +53,7 @@ pub(super) async fn propose(handles: &Handles, command: FenceCommand) -> Result<
     let proposal =
         Proposal { stamp: Timestamp(0), request: RequestId::default(), actor: "muster".into(), command };
     let encoded = muster_wire::encode_proposal(&proposal);
+
     for _ in 0..MAX_TRIES {
         match handles.proposer.propose_here(&encoded).await {
             Ok(Ok(reply)) => {
@@ -95,8 +96,10 @@ impl Job {
     async fn run(&self, is_inherited: bool) {
         // A deposed leader must not switch anything.
         if self.handles.raft.read_barrier().await.is_err() || !self.is_current(&self.state()) {
-            return sleep(RETRY_PAUSE).await;
+            sleep(RETRY_PAUSE).await;
+            return;
         }
+
         let outcome = match self.attempt.purpose {
             // It covers the sessions that were closed when the administrator gave it, so it must not begin again later.
             FencePurpose::Confirm if self.attempt.session.is_none() => self.confirm_closed_sessions().await,
@@ -110,6 +113,7 @@ impl Job {
             FencePurpose::Unfence => self.switch(Position::On).await,
             FencePurpose::Automatic | FencePurpose::Operator | FencePurpose::Test => self.fence().await,
         };
+
         self.finish(outcome).await;
     }
 
@@ -130,9 +134,11 @@ impl Job {
         while message.len() > MAX_FENCE_MESSAGE_BYTES {
             message.pop();
         }
-        let age =
+
+        let lease_age =
             self.attempt.session.and_then(|session| self.handles.healths.borrow().get(&session)?.lease_age);
-        let last_heartbeat = age.map(|age| clock::wall_now().minus(age));
+        let last_heartbeat = lease_age.map(|age| clock::wall_now().minus(age));
+
         let command = FenceCommand::Finish {
             node: self.node,
             attempt: self.attempt.id,
@@ -151,19 +157,24 @@ impl Job {
         let state = self.state();
         let device = self.attempt.device.as_ref().and_then(|name| state.fencing.devices.get(name));
         let cuts_power = device.is_some_and(|device| device.config.kind == DeviceKind::Power);
+
         if self.node == self.handles.me {
             return Err(self.transfer_leadership().await);
         }
         if !cuts_power {
+            // R21: a storage fence closes no session, so it needs no evidence that the host has stopped.
             return self.switch(Position::Off).await;
         }
+
         let is_test = self.attempt.purpose == FencePurpose::Test;
         if is_test && !self.sends_heartbeats().await {
             return Err("the host sent no heartbeats before the test, so the test would prove nothing".into());
         }
+
         self.check_quorum().await?;
         self.switch(Position::Off).await?;
         self.verify_off().await?;
+
         let lost = self.state().nodes.get(&self.node).and_then(|node| node.lost);
         if is_test && lost.is_some_and(|lost| lost.cause != LostCause::Silent) {
             return Err(
@@ -179,11 +190,9 @@ impl Job {
     async fn check_quorum(&self) -> Result<(), Failure> {
         for _ in 0..MAX_TRIES {
             let state = self.state();
-            if state.has_quorum_after_fence(
-                self.node,
-                &self.handles.raft.status().up(),
-                self.handles.proposer.now(&state),
-            ) {
+            let up = self.handles.raft.status().up();
+            let now = self.handles.proposer.now(&state);
+            if state.has_quorum_after_fence(self.node, &up, now) {
                 return Ok(());
             }
             sleep(RETRY_PAUSE).await;
@@ -213,11 +222,13 @@ impl Job {
     async fn switch(&self, position: Position) -> Result<(), Failure> {
         let state = self.state();
         let device = self.attempt.device.as_ref().and_then(|name| state.fencing.devices.get(name));
+        // The attempt applies only to the configuration with which it began.
         let device = device.filter(|device| device.revision < self.attempt.id);
         let device = device.ok_or("the device was changed or removed during the attempt")?;
         let name = state.node_name(self.node).ok_or("the node was removed")?;
+
         tracing::info!(node = %name, device = device.config.name, ?position, "running the fence agent");
-        let switched = agent::switch((&state, &self.handles.keyring), &device.config, &name, position).await;
+        let switched = agent::switch(&state, &self.handles.keyring, &device.config, &name, position).await;
         switched.map_err(Failure::Failed)
     }
 
@@ -232,6 +243,7 @@ impl Job {
         } else {
             evidence::observe(&self.handles, self.node, self.attempt.session).await
         };
+
         match observation {
             Observation::Silent => Ok(()),
             Observation::Heartbeat => Err(Failure::Refuted("the host still sends heartbeats")),

@@ -52,9 +52,11 @@ pub(super) async fn observe(handles: &Handles, node: NodeId, session: Option<Ses
             None => Observation::Silent,
         }
     };
-    match join(heartbeats, agent_answers(handles, node)).await {
-        (Observation::Silent | Observation::Inconclusive, true) => Observation::AgentAnswers,
-        (observation, _) => observation,
+    let (observation, has_answered) = join(heartbeats, agent_answers(handles, node)).await;
+
+    match observation {
+        Observation::Silent | Observation::Inconclusive if has_answered => Observation::AgentAnswers,
+        other => other,
     }
 }
 
@@ -85,17 +87,16 @@ pub(super) async fn listen(handles: &Handles, id: SessionId) -> Observation {
         let Some(session) = state.sessions.get(&id) else { return Observation::Silent };
         let heartbeat_ms = session.current_terms().timing.heartbeat_ms.max(session.timing.heartbeat_ms);
         let period = Duration::from_millis(u64::from(heartbeat_ms));
+
         // A heartbeat that was sent just before the power was cut may still be on its way.
         sleep(period).await;
         let before = sample(handles, &state, session).await;
         sleep(SILENT_PERIODS * period).await;
         let after = sample(handles, &state, session).await;
-        match silent_voters(id, &before, &after) {
-            None => return Observation::Heartbeat,
-            Some(silent) if state.membership.is_majority(|voter| silent.contains(&voter)) => {
-                return Observation::Silent;
-            }
-            Some(_) => {}
+
+        let Some(silent) = silent_voters(id, &before, &after) else { return Observation::Heartbeat };
+        if state.membership.is_majority(|voter| silent.contains(&voter)) {
+            return Observation::Silent;
         }
     }
     Observation::Inconclusive
@@ -105,14 +106,20 @@ pub(super) async fn listen(handles: &Handles, id: SessionId) -> Observation {
 fn silent_voters(session: SessionId, before: &Samples, after: &Samples) -> Option<BTreeSet<NodeId>> {
     let mut silent = BTreeSet::new();
     for (voter, after) in after {
+        // R20: a voter that has restarted between the samples gives no evidence.
         let Some(before) = before.get(voter).filter(|before| before.boot == after.boot) else { continue };
-        let advanced = |id: &SessionId| Some(after.heartbeats.get(id)? > before.heartbeats.get(id)?);
+
+        // `None` unless both samples have the session.
+        let has_heard = |id: &SessionId| Some(after.heartbeats.get(id)? > before.heartbeats.get(id)?);
+
         // A voter ignores all heartbeats while it starts or changes its membership. Its silence then proves nothing.
-        let others: Vec<bool> =
-            after.heartbeats.keys().filter(|id| **id != session).filter_map(advanced).collect();
-        match advanced(&session) {
+        let others_heard: Vec<bool> =
+            after.heartbeats.keys().filter(|id| **id != session).filter_map(has_heard).collect();
+        let was_listening = others_heard.is_empty() || others_heard.contains(&true);
+
+        match has_heard(&session) {
             Some(true) => return None,
-            Some(false) if others.is_empty() || others.contains(&true) => {
+            Some(false) if was_listening => {
                 silent.insert(*voter);
             }
             Some(false) | None => {}
@@ -129,13 +136,16 @@ async fn sample(handles: &Handles, state: &State, session: &Session) -> Samples 
     let has_restarted = is_restarted(session);
     let voters: Vec<NodeId> =
         state.membership.voters().into_iter().filter(|id| has_restarted || *id != session.node).collect();
-    let others = voters.iter().filter_map(|voter| state.session_of(*voter));
-    let sessions = others.filter(|other| !has_restarted && !is_restarted(other)).chain([session]);
-    let request = v1::LeaseAgesRequest {
-        sender: Some(sender(state, handles.me)),
-        sessions: sessions.map(|session| session.id.0).collect(),
-        ..Default::default()
-    };
+
+    let mut sessions = Vec::new();
+    if !has_restarted {
+        let others = voters.iter().filter_map(|voter| state.session_of(*voter));
+        sessions.extend(others.filter(|other| !is_restarted(other)).map(|other| other.id.0));
+    }
+    sessions.push(session.id.0);
+
+    let request =
+        v1::LeaseAgesRequest { sender: Some(sender(state, handles.me)), sessions, ..Default::default() };
     let samples = join_all(voters.iter().map(|voter| ask(handles, *voter, request.clone()))).await;
     voters.into_iter().zip(samples).filter_map(|(voter, sample)| Some((voter, sample?))).collect()
 }
@@ -150,15 +160,19 @@ async fn ask(handles: &Handles, voter: NodeId, request: v1::LeaseAgesRequest) ->
         let reply = timeout(VOTER_TIMEOUT, link.lease_ages(request)).await.ok()?.ok()?.into_inner();
         (reply.boot, reply.ages)
     };
+
     // After a promise a voter no longer records the session's heartbeats.
     let recorded = ages.iter().filter(|age| age.promised.is_none());
     Some(Sample { boot, heartbeats: recorded.map(|age| (SessionId(age.session), age.seq)).collect() })
 }
 
 async fn agent_answers(handles: &Handles, node: NodeId) -> bool {
-    let addresses =
-        handles.published.state.borrow().nodes.get(&node).map(|it| it.description.addresses.len());
-    for _ in 0..addresses.unwrap_or(0) {
+    let address_count = match handles.published.state.borrow().nodes.get(&node) {
+        Some(known) => known.description.addresses.len(),
+        None => 0,
+    };
+
+    for _ in 0..address_count {
         let Ok(mut client) = handles.peers.cluster(node) else { return false };
         if let Ok(Ok(_)) = timeout(AGENT_TIMEOUT, client.get_raft(v1::GetRaftRequest { stale: true })).await {
             return true;

@@ -27,9 +27,11 @@ impl Retries {
     ) -> Option<&'a str> {
         let counted = devices.map(|name| (name, self.tries.get(name).copied().unwrap_or(0)));
         let (device, tries) = counted.min_by_key(|(_, tries)| *tries)?;
+
         if self.last_end.is_some_and(|end| now < end + delay(tries)) {
             return None;
         }
+
         self.tries.insert(device.to_owned(), tries.saturating_add(1));
         Some(device)
     }

@@ -36,7 +36,7 @@ pub mod volumes;
 mod watchdog;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,6 +115,7 @@ pub struct AgentStatus {
 /// Starts the per-node part of the agent. It runs until [`AgentHandle::stop`], or until the sender of `state` is dropped.
 pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<dyn Submit>) -> AgentHandle {
     log_start(&options);
+
     let (guard, events, link) = GuardLink::new(Arc::clone(&options.guard));
     let files = files::Files::new(&options, &state, &submit, driver(&options, guard.clone(), &state));
     let driver: Arc<dyn Driver> = Arc::new(files.driver());
@@ -129,10 +130,12 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     let paths = HostPaths::new(guard.clone(), &options);
     let (links, replica_reports, data_sizes) = replica::Links::new(&keeper, &options, &health_sender);
     let drainer = draining::Drainer::new(&options, guard.clone(), &state);
+
     let stop = CancellationToken::new();
     let parts = TaskTracker::new();
     let run = |part: BoxFuture<'static, ()>| drop(parts.spawn(stop.clone().run_until_cancelled_owned(part)));
     watch_runners(&options, &state, &local, &submit).into_iter().for_each(run);
+
     let reconciler = Reconciler {
         node: options.node,
         node_name: options.node_name,
@@ -158,14 +161,10 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         data_dir: options.data_dir.clone(),
     };
     run(Box::pin(reconciler.run()));
-    run(Box::pin(unclean::watch(keeper.state.clone(), guard.clone(), unclean_sender)));
-    run(Box::pin(task_logs::removed::tidy(options.data_dir.clone(), keeper.state.clone())));
-    run(Box::pin(paths::watch(options.node, paths.clone(), keeper.state.clone(), Arc::clone(&submit))));
-    run(Box::pin(resumes::ResumeReporter::new(&keeper).run()));
-    run(Box::pin(WatchdogKeeper::new(&keeper, watchdog.clone()).run()));
-    run(Box::pin(keeper.run()));
+    keep_host(keeper, &options.data_dir, &paths, &watchdog, unclean_sender).into_iter().for_each(run);
     run(Box::pin(reporter.run(submit)));
     run(Box::pin(link.run()));
+
     let handle = AgentHandle {
         cluster: options.cluster,
         guard,
@@ -186,6 +185,24 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
     run(Box::pin(files.run(handle.clone())));
     parts.close();
     handle
+}
+
+/// The tasks that keep this host's session, and those that inspect the host with the same handles.
+fn keep_host(
+    keeper: SessionKeeper,
+    data_dir: &Path,
+    paths: &HostPaths,
+    watchdog: &watch::Sender<WatchdogState>,
+    unclean: mpsc::Sender<unclean::Unclean>,
+) -> [BoxFuture<'static, ()>; 6] {
+    [
+        Box::pin(unclean::watch(keeper.state.clone(), keeper.guard.clone(), unclean)),
+        Box::pin(task_logs::removed::tidy(data_dir.to_owned(), keeper.state.clone())),
+        Box::pin(paths::watch(keeper.node, paths.clone(), keeper.state.clone(), Arc::clone(&keeper.submit))),
+        Box::pin(resumes::ResumeReporter::new(&keeper).run()),
+        Box::pin(WatchdogKeeper::new(&keeper, watchdog.clone()).run()),
+        Box::pin(keeper.run()),
+    ]
 }
 
 /// The tasks that follow the runners of claims and of backup jobs.
@@ -272,7 +289,7 @@ impl AgentHandle {
 
     /// The run directory; `None` if the tasks are simulated.
     #[must_use]
-    pub fn run_dir(&self) -> Option<&std::path::Path> {
+    pub fn run_dir(&self) -> Option<&Path> {
         self.run_dir.as_deref()
     }
 

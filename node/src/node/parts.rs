@@ -109,14 +109,16 @@ impl Parts {
         let leader_view = LeaderView::new(me, self.raft.clone(), state.clone());
         let proposer =
             Proposer::new(me, name, self.raft.clone(), leader_view.clone(), peers.clone(), state.clone());
+
         let (healths, healths_rx) = watch::channel(Healths::default());
         let (agent, problems) = self.start_agent(self.agent_options(node_io.guard, &peers), &proposer);
         let followers = Followers::default();
         let controller =
             self.controller_options(&proposer, &peers, &followers, fenced, healths, node_io.planner);
         let stalled = controller.stalled.subscribe();
-        let report = watch::Sender::default();
         tasks.spawn(muster_controller::run(controller, running.clone()));
+
+        let report = watch::Sender::default();
         let (is_in_touch, in_touch) = watch::channel(false);
         let handles = Handles {
             me,
@@ -141,7 +143,7 @@ impl Parts {
             warnings: self.warnings().into(),
             authorizer: Authorizer::new(me, state.clone(), rejections.clone(), recorder.clone()),
             joins: muster_auth::join_rate::JoinRate::default(),
-            live: node_io.live.clone(),
+            live: node_io.live,
             keyring: self.keyring.clone(),
             supplied: Default::default(),
             traces: watch::Sender::default(),
@@ -155,11 +157,10 @@ impl Parts {
             recorder: recorder.clone(),
             superseded: self.superseded.clone(),
         };
+
         let heartbeats = voting.start(&handles)?;
-        tasks.spawn(recorder.clone().run(me, Arc::new(proposer.clone()), running.clone()));
-        if let Some(live) = node_io.live {
-            tasks.spawn(self.renewal(live, &handles).run(running.clone()));
-        }
+        self.start_recorder_and_renewal(&handles, running, tasks);
+
         let incoming = (node_io.incoming)(self.published.state.clone(), running);
         let api = muster_api::Api::new(handles.clone(), running.clone());
         let router =
@@ -168,8 +169,10 @@ impl Parts {
         tasks.spawn_on(api, &node_io.raft_runtime);
         let details = self.options.config.http.details;
         tasks.spawn(muster_api::http::serve(handles, node_io.http, details, running.clone()));
+
         tasks.spawn(self.follower(follower, peers.clone(), leader_view, is_in_touch).run(running.clone()));
         self.start_background_tasks(&proposer, peers, running, tasks)?;
+
         notify::ready();
         tracing::info!(node = name, id = %me, "the agent is listening");
         Ok(Started { agent, heartbeats, recorder, proposer })
@@ -184,6 +187,21 @@ impl Parts {
             agent.use_watchdog(agent::WatchdogConfig { device, timeout_s });
         }
         (agent, problems)
+    }
+
+    /// Starts the audit recorder, and the renewal of this node's certificate if its credentials can be reloaded.
+    fn start_recorder_and_renewal(
+        &self,
+        handles: &Handles,
+        running: &CancellationToken,
+        tasks: &TaskTracker,
+    ) {
+        let submit = Arc::new(handles.proposer.clone());
+        tasks.spawn(handles.recorder.clone().run(handles.me, submit, running.clone()));
+
+        if let Some(live) = &handles.live {
+            tasks.spawn(self.renewal(live.clone(), handles).run(running.clone()));
+        }
     }
 
     /// Starts the tasks that need a real disk, network and process table. Returns the routes of the HTTP API.

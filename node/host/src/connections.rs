@@ -56,7 +56,7 @@ impl Sockets {
     /// Counts the connections in the table of one namespace. Host ports that lead to the same socket cannot be told apart, so
     /// the lowest gets all of its connections.
     pub fn count(&self, namespace: Namespace, table: &Table) -> Counts {
-        let own = self.loopback_address.filter(|_| namespace == Namespace::Host);
+        let own = if namespace == Namespace::Host { self.loopback_address } else { None };
         let is_own = |address: IpAddr| own.is_none_or(|own| address == own || !address.is_loopback());
         let here = self.ports.iter().filter(|((of, _), _)| *of == namespace);
         here.filter_map(|((_, port), outside)| Some((*outside.first()?, table.count(*port, is_own))))

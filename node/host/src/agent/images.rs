@@ -83,7 +83,8 @@ impl RequiredImage {
     fn report(&self, known: &Known) -> Option<HostPath> {
         let name = if self.names_engine { in_engine(&self.image, self.engine) } else { self.image.clone() };
         let text = match &known.image {
-            Image::There => format!("{} {}", self.image, known.digest.as_ref().filter(|_| self.resolves)?),
+            Image::There if self.resolves => format!("{} {}", self.image, known.digest.as_ref()?),
+            Image::There => return None,
             Image::Fetched(percent) => format!("{name} {percent}%"),
             Image::Missing(why) => format!("{name} {why}").trim_end().to_owned(),
         };
@@ -277,24 +278,30 @@ impl Images {
         if is_new && self.pulled.as_ref().is_some_and(|pulled| pulled.is_removing()) {
             return Known { image: Image::Fetched(0), ..known.clone() };
         }
+
         let set = |image| self.edit(key, |known| known.set(image));
         let (engine, is_there) =
             match engines.look(self.sockets, requirement.engine, &requirement.image).await {
                 Ok(found) => found,
                 Err(why) => return set(Image::Missing(why)),
             };
-        if let Some(pulled) = self.pulled.as_ref().filter(|_| is_there && known.image != Image::There) {
+        if is_there
+            && known.image != Image::There
+            && let Some(pulled) = &self.pulled
+        {
             pulled.note_if_pushed(engine, requirement).await;
         }
+
         if is_there && !requirement.is_stale(known) {
             return set(Image::There);
         }
         if requirement.pull == Pull::Never {
             return set(Image::default());
         }
-        if let Some(failure) = known.backoff(requirement).filter(|_| !is_there) {
+        if !is_there && let Some(failure) = known.backoff(requirement) {
             return set(Image::Missing(failure.why.clone()));
         }
+
         let known = set(Image::Fetched(0));
         let images = self.clone();
         let key = key.to_owned();
@@ -312,6 +319,7 @@ impl Images {
             _ => Login::Anonymous,
         };
         let before = if self.pulled.is_some() { pulled::inventory(engine).await } else { None };
+
         if !was_there || requirement.pull == Pull::Always {
             tracing::info!(image, "{} is pulling an image", engine.kind.name());
             let on_progress = |percent| drop(self.edit(key, |known| known.set(Image::Fetched(percent))));
@@ -330,6 +338,7 @@ impl Images {
                 }
             }
         }
+
         let digest = if requirement.resolves { resolve(engine, image, &login, is_fresh).await } else { None };
         if is_fresh && was_there {
             // The tag may have moved away from an image that was known by its digest only through that tag.
@@ -342,7 +351,10 @@ impl Images {
             known.failure = None;
         });
         self.news.notify_one();
-        if let (Some(pulled), Some(before)) = (&self.pulled, &before) {
+
+        if let Some(pulled) = &self.pulled
+            && let Some(before) = &before
+        {
             pulled.note(engine, requirement, before).await;
         }
     }

@@ -195,7 +195,10 @@ async fn report_needs(
         if wanted.follow(&state.borrow_and_update(), node) {
             look_at = clock::monotonic();
         }
-        if let Some(session) = wanted.session.filter(|_| clock::monotonic() >= look_at) {
+
+        if let Some(session) = wanted.session
+            && clock::monotonic() >= look_at
+        {
             let images = paths.images.missing(&wanted.images).await;
             let missing_paths = paths.probe(&wanted.needs).await;
             // Last, so that the result is not stale when the other checks were slow.
@@ -218,6 +221,7 @@ async fn report_needs(
                     (wanted.missing.clone(), wanted.looked)
                 }
             };
+
             // An update is waiting for this result. Reports about flapping paths can be throttled.
             let is_awaited = looked > wanted.looked;
             if is_awaited || throttle.is_due(&state.borrow(), node, &missing, &wanted.missing) {
@@ -231,6 +235,7 @@ async fn report_needs(
                     Err(error) => tracing::debug!("missing paths are not reported yet: {error}"),
                 }
             }
+
             let lacks_something = missing.iter().any(|path| !matches!(path, HostPath::TimedOut(_)));
             look_at = clock::monotonic() + if lacks_something { LOOK_SOON } else { LOOK_EVERY };
         }
@@ -287,6 +292,7 @@ impl Wanted {
         if self.seen.replace(state.topology) == Some(state.topology) && !has_newer_login {
             return false;
         }
+
         let services = || state.services.values().filter(|service| state.checks_hosts_for(&service.spec));
         let is_path = |need: &HostPath| !matches!(need, HostPath::Image(_));
         let all = services().flat_map(|service| service.spec.needs());
@@ -296,15 +302,22 @@ impl Wanted {
         let needs: BTreeSet<HostPath> = all.map(Cow::into_owned).filter(is_path).collect();
         let images = images::required_images(state, node);
         let vips = vips::declared(state);
+
         // Older agents do not record which spec was probed.
-        let declared = services().filter(|_| state.has_features(features::LEVEL_5_HOST_PROBES));
-        let declared = declared.map(|service| service.declared).max().unwrap_or_default();
-        let session = state.session_of(node).filter(|_| state.has_features(features::LEVEL_4_TASK_OPTIONS));
+        let declared = if state.has_features(features::LEVEL_5_HOST_PROBES) {
+            services().map(|service| service.declared).max().unwrap_or_default()
+        } else {
+            Revision::default()
+        };
+
+        let session =
+            if state.has_features(features::LEVEL_4_TASK_OPTIONS) { state.session_of(node) } else { None };
         let needs_nothing = needs.is_empty() && images.is_empty() && vips.is_empty();
         let session = session.filter(|session| !(needs_nothing && session.missing.is_empty()));
         self.missing = session.map(|session| session.missing.clone()).unwrap_or_default();
         self.looked = session.map(|session| session.looked).unwrap_or_default();
         let session = session.map(|session| session.id);
+
         let is_news = self.needs != needs
             || self.images != images
             || self.vips != vips

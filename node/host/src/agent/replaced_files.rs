@@ -65,8 +65,11 @@ impl AgentHandle {
         &self,
         tasks: &[(Owner, i32)],
     ) -> Result<BTreeSet<String>, InspectionError> {
-        let run_dir = self.run_dir.as_deref().filter(|_| self.guard.version() >= HOST_PROCESSES_VERSION);
-        let run_dir = run_dir.ok_or(InspectionError::NoGuard)?;
+        let run_dir = self.run_dir.as_deref().ok_or(InspectionError::NoGuard)?;
+        if self.guard.version() < HOST_PROCESSES_VERSION {
+            return Err(InspectionError::NoGuard);
+        }
+
         let pid_file = run_dir.join("guard.pid");
         let guard = blocking::run(move || std::fs::read_to_string(pid_file).ok()?.trim().parse().ok()).await;
         let own =
@@ -77,6 +80,7 @@ impl AgentHandle {
             processes.extend(alive.into_values().map(|pid| (Owner::Daemon(daemon), pid)));
         }
         processes.extend_from_slice(tasks);
+
         let targets: Vec<_> =
             processes.iter().map(|(it, pid)| Target { pid: *pid, scope: scope(it) }).collect();
         let program = OneShot {
@@ -97,6 +101,7 @@ impl AgentHandle {
             }
             Err(error) => return Err(InspectionError::Failed(error.to_string())),
         };
+
         let found = processes.into_iter().zip(response.targets).filter(|(_, it)| !it.files.is_empty());
         let found = found.map(|((owner, pid), replaced)| Outdated { owner, pid, replaced });
         self.outdated.send_replace(Arc::new(found.collect()));

@@ -43,7 +43,7 @@ impl GuardView {
     /// The session under which exclusive tasks may run now.
     #[must_use]
     pub fn valid_session(&self) -> Option<SessionId> {
-        self.session.filter(|_| self.boot.is_some() && self.phase == LeasePhase::Valid)
+        if self.boot.is_some() && self.phase == LeasePhase::Valid { self.session } else { None }
     }
 
     /// Whether tasks were frozen when the guard was last heard (R29). The session may become valid again.

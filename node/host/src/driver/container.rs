@@ -59,6 +59,7 @@ pub(super) fn work(
     };
     let guests = order.service.tasks.iter().filter(is_guest).map(|task| name_of(&order.id.slot, &task.name));
     let (binds, loan) = binds(container, order);
+
     let runner_input = Order {
         name: name_of(&order.id.slot, &order.id.task),
         engine: container.engine.into(),
@@ -70,9 +71,10 @@ pub(super) fn work(
         container: description(container, order, &network_mode, &binds, addresses),
         pid_namespace: container.options.pid_namespace,
         group: network::group(container, order, &network_mode, addresses),
-        dns: dns.filter(|_| network::has_resolver(container, &order.service)).cloned(),
+        dns: if network::has_resolver(container, &order.service) { dns.cloned() } else { None },
         links: links(container, secrets),
     };
+
     let clean_up = clean_up(&runner_input, order, muster).map_err(|error| Cause::Guard(error.to_string()))?;
     let runner_input = runner_input.variables().map_err(|error| Cause::Guard(error.to_string()))?;
     Ok(guard::TaskSpec {
@@ -214,9 +216,9 @@ fn add_program(all: &mut Value, container: &ContainerSpec) {
 /// The health check of a task. A command check runs in the task's container.
 pub(super) fn health(task: &TaskSpec, muster: &Path) -> Option<HealthSpec> {
     let health = task.check()?;
-    let (spec::Driver::Container(_), Check::Exec(command)) = (&task.driver, &health.check) else {
-        return Some(health.clone());
-    };
+    let spec::Driver::Container(_) = &task.driver else { return Some(health.clone()) };
+    let Check::Exec(command) = &health.check else { return Some(health.clone()) };
+
     let limit = health.timeout.as_millis().to_string();
     let program = [muster.display().to_string(), INSIDE.to_owned(), limit, "--".to_owned()];
     let check = Check::Exec(program.into_iter().chain(command.iter().cloned()).collect());

@@ -61,6 +61,10 @@ pub struct Logs {
 impl Logs {
     /// How the guard handles a task's output. The journal fields have the same names as the task's environment variables.
     fn lines_of(&self, id: &TaskId) -> LogLines {
+        if !self.journal {
+            return LogLines { times: true, journal: BTreeMap::new() };
+        }
+
         let fields = [
             ("MUSTER_SERVICE", id.slot.service.to_string()),
             ("MUSTER_INSTANCE", id.slot.index.to_string()),
@@ -68,8 +72,8 @@ impl Logs {
             ("SYSLOG_IDENTIFIER", id.slot.to_string()),
             ("PRIORITY", JOURNAL_PRIORITY.to_owned()),
         ];
-        let fields = fields.into_iter().filter(|_| self.journal);
-        LogLines { times: true, journal: fields.map(|(name, value)| (name.to_owned(), value)).collect() }
+        let journal = fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        LogLines { times: true, journal }
     }
 }
 
@@ -169,11 +173,14 @@ impl UnderGuard {
         {
             return task;
         }
+
         let mut task = guard::TaskSpec { suspend_ms, ..task };
         // The engine could complete a start after the freeze, so the guard must know when the container is running.
         task.notify |= matches!(order.spec.driver, spec::Driver::Container(_));
         task.withdraws = matches!(order.spec.driver, spec::Driver::Vip(_));
-        if let Some(cluster) = state.cluster.as_ref().filter(|_| task.withdraws) {
+        if task.withdraws
+            && let Some(cluster) = &state.cluster
+        {
             let ttl_ms = cluster.timing.lease_ttl_ms.to_string();
             task.env.insert(muster_runners::vip::LEASE_VARIABLE.to_owned(), ttl_ms.into());
         }

@@ -143,13 +143,16 @@ impl Keeper {
             local.mark_unchanged();
             requests.mark_unchanged();
             let is_due = self.due.take_if(|due| *due <= clock::monotonic()).is_some();
+
             // A restarted agent can begin with an old state, from which it would restore old contents and endpoints.
             let is_behind = state.revision < written_at;
-            last = match (self.wanted(&state).filter(|_| !is_behind), last) {
+            let wanted = if is_behind { None } else { self.wanted(&state) };
+            last = match (wanted, last) {
                 (Some(wanted), Some(last)) if !is_due && wanted == last.0 => Some(last),
                 (Some(wanted), _) => self.examine(&state, &wanted).await.map(|states| (wanted, states)),
                 (None, _) => None,
             };
+
             let report = last.as_ref().map(|(wanted, states)| Report {
                 revision: state.revision,
                 files: wanted
@@ -160,6 +163,7 @@ impl Keeper {
                     .collect(),
             });
             self.files.publish((self.id.clone(), self.generation), report);
+
             let follows_endpoints =
                 last.as_ref().is_some_and(|(wanted, _)| !wanted.inputs.endpoints.is_empty());
             let observed = next_revision(self.files.state.clone(), state.revision);

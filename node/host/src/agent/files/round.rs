@@ -43,10 +43,13 @@ impl Round<'_> {
     }
 
     pub fn change<'a>(&'a self, secrets: &'a Secrets, is_included: impl Fn(usize) -> bool) -> Change<'a> {
-        let files = self.wanted.files.iter().zip(&self.changed).enumerate();
-        let files =
-            files.map(|(index, (file, changed))| (file, changed.as_ref().filter(|_| is_included(index))));
-        Change { order: self.order, secrets: &secrets.values, files: files.collect() }
+        let mut files = Vec::new();
+        for (index, (file, changed)) in self.wanted.files.iter().zip(&self.changed).enumerate() {
+            let included = if changed.is_some() && is_included(index) { changed.as_ref() } else { None };
+            files.push((file, included));
+        }
+
+        Change { order: self.order, secrets: &secrets.values, files }
     }
 
     /// The distinct reloads that these files need: a signal, or `None` for the task's own reload.

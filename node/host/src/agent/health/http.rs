@@ -29,8 +29,9 @@ pub(super) async fn request(url: &str, visitor: Option<&Visitor>, deadline: Inst
     let first = get(url, None, visitor.is_some()).await?;
     let is_redirected = first.location.as_ref().is_some_and(|location| location.starts_with("https://"));
     let is_rejected = (400..500).contains(&first.status) && first.status != TOO_MANY_REQUESTS;
-    let Some(visitor) = visitor.filter(|_| is_redirected || is_rejected) else {
-        return first.health();
+    let visitor = match visitor {
+        Some(visitor) if is_redirected || is_rejected => visitor,
+        _ => return first.health(),
     };
 
     let second = get(url, Some(visitor), false);
@@ -91,13 +92,16 @@ async fn get(url: &str, visitor: Option<&Visitor>, needs_location: bool) -> Resu
         "GET {} HTTP/1.1\r\n{headers}\r\nUser-Agent: muster\r\nAccept: */*\r\nConnection: close\r\n\r\n",
         target.path
     );
+
     let head = read_head(&target, &request, needs_location).await?;
     let status = status_of(&head).ok_or_else(|| {
         // The proxy of a container engine accepts a connection before it finds that nothing listens.
         let cause = if head.is_empty() { Cause::NoListener } else { Cause::Other };
         Failure { why: "the response is not HTTP".to_owned(), cause }
     })?;
-    Ok(Response { status, location: location_of(&head).filter(|_| (300..400).contains(&status)) })
+
+    let location = if (300..400).contains(&status) { location_of(&head) } else { None };
+    Ok(Response { status, location })
 }
 
 /// Returns the status line of the final response, and with `needs_location` the whole head of a redirect.

@@ -41,6 +41,7 @@ impl Progress {
         if let Some(error) = message["errorDetail"]["message"].as_str().or(message["error"].as_str()) {
             return Err(error.to_owned());
         }
+
         match (message["id"].as_str(), message["status"].as_str()) {
             (Some(layer), Some("Pulling fs layer" | "Waiting" | "Downloading")) => {
                 self.pending.insert(layer.to_owned());
@@ -51,11 +52,13 @@ impl Progress {
             }
             _ => {}
         }
+
         let detail = &message["progressDetail"];
-        if let (Some(layer), Some(come), Some(all)) =
-            (message["id"].as_str(), detail["current"].as_u64(), detail["total"].as_u64())
+        if let Some(layer) = message["id"].as_str()
+            && let Some(received) = detail["current"].as_u64()
+            && let Some(total) = detail["total"].as_u64()
         {
-            self.layers.insert(layer.to_owned(), (come.min(all), all));
+            self.layers.insert(layer.to_owned(), (received.min(total), total));
         }
         Ok(())
     }

@@ -84,7 +84,11 @@ pub(super) async fn pull(
 /// loaded on the host. `is_fresh`: it has just come from the registry.
 pub(super) async fn resolve(engine: Engine, name: &str, login: &Login, is_fresh: bool) -> Option<String> {
     let repository = repository_and_tag(name).0;
-    let digests = local_digests(engine, name).await.filter(|_| !repository.starts_with("localhost/"))?;
+    let digests = local_digests(engine, name).await?;
+    if repository.starts_with("localhost/") {
+        return None;
+    }
+
     // An image that was built here and pushed also has the digest of its local manifest, which no registry serves.
     let is_unambiguous = digests.len() == 1;
     for digest in digests {

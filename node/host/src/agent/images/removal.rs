@@ -28,7 +28,10 @@ type References = BTreeSet<String>;
 
 /// The images of all kept specs, wherever they may be placed. `None`: this host's state may be incomplete.
 fn needed(state: &State, node: NodeId) -> Option<References> {
-    state.session_of(node).filter(|_| !state.is_held())?;
+    if state.session_of(node).is_none() || state.is_held() {
+        return None;
+    }
+
     let mut all = References::new();
     for service in state.services.values() {
         let former = service.former.iter().map(|former| Version { spec: &former.spec, pins: &former.pins });

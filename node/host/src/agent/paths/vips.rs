@@ -194,7 +194,9 @@ pub(super) async fn report_faults(
                 continue;
             }
         }
-        let report = report_of(&current, node, &unusable).filter(|_| reported.as_ref() != Some(&unusable));
+
+        let is_reported = reported.as_ref() == Some(&unusable);
+        let report = if is_reported { None } else { report_of(&current, node, &unusable) };
         drop(current);
         if let Some(command) = report {
             match submit.submit(command).await {

@@ -31,12 +31,17 @@ pub(super) struct PasswordFetcher {
 }
 
 fn wanted(state: &State, runner: &Runner) -> Option<Wanted> {
+    if !state.has_features(features::LEVEL_14_POSTGRES_ROTATION) {
+        return None;
+    }
+
     let slot = &runner.id.slot;
     let placement = state.slots.get(slot)?.placement(runner.generation)?;
     let service = state.services.get(&slot.service)?;
     let spec = service.declaration_of(placement).replicated_task()?.driver.as_postgres()?;
     // An instance that waits for a rollout must not restore a password that the service has replaced.
     let newest = service.spec.replicated_task().and_then(|task| task.driver.as_postgres()).unwrap_or(spec);
+
     let current = |name: &SecretName| Some((name.clone(), state.secrets.get(name)?.revision));
     let superuser = spec.superuser_password.as_ref().map_or(Some(None), |name| current(name).map(Some))?;
     let declared = |own: &Databases, newest: &Databases| -> BTreeMap<String, Secret> {
@@ -46,7 +51,6 @@ fn wanted(state: &State, runner: &Runner) -> Option<Wanted> {
     let databases = declared(&spec.databases, &newest.databases);
     let alternates = declared(&spec.alternate_passwords, &newest.alternate_passwords);
     Some((current(&spec.password)?, superuser, databases, alternates))
-        .filter(|_| state.has_features(features::LEVEL_14_POSTGRES_ROTATION))
 }
 
 impl PasswordFetcher {

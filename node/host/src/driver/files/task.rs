@@ -32,7 +32,10 @@ fn expand(text: &str, tree: &Tree) -> String {
 
 /// Expands `${MUSTER_FILES}` in a health check or reload command, if the task has files.
 pub(crate) fn expand_command(files: Option<&TaskFiles>, id: &TaskId, argv: Vec<String>) -> Vec<String> {
-    let files = files.filter(|_| argv.iter().any(|word| word.contains(REFERENCE)));
+    if !argv.iter().any(|word| word.contains(REFERENCE)) {
+        return argv;
+    }
+
     match files.and_then(|files| Some(files.layout(id, files.record(id)?.is_container).visible())) {
         Some(tree) => argv.iter().map(|word| expand(word, &tree)).collect(),
         None => argv,

@@ -31,12 +31,15 @@ pub async fn at_start(run_dir: &Path, id: &TaskId, generation: Generation) -> Re
 impl UnderGuard {
     /// This precedes the fetch of the values, which are therefore never older than the record.
     pub(super) async fn record_secret_revision(&self, order: &StartOrder) {
-        let (Some(state), Some(run_dir)) = (&self.state, self.guard.run_dir()) else { return };
+        let Some(state) = &self.state else { return };
+        let Some(run_dir) = self.guard.run_dir() else { return };
+
         let state = Arc::clone(&state.borrow());
         let secrets =
             order.spec.secrets_read_at_start().into_iter().filter_map(|name| state.secrets.get(name));
         let newest = secrets.map(|secret| secret.revision).max();
         let Some(revision) = newest.filter(|revision| revision.0 > order.generation.0) else { return };
+
         let directory = run_dir.join(DIRECTORY);
         let path = record_path(&directory, &order.id, order.generation);
         let stored = blocking::run(move || store(&state, &directory, &path, revision)).await;

@@ -56,12 +56,16 @@ pub(crate) async fn notify_old_hosts(me: NodeId, raft: RaftHandle, mut states: w
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         let addresses = old_addresses(&state);
-        let Some(restore) = state.restore.as_ref().filter(|_| !addresses.is_empty()) else {
-            if states.changed().await.is_err() {
-                return;
+        let restore = match &state.restore {
+            Some(restore) if !addresses.is_empty() => restore,
+            _ => {
+                if states.changed().await.is_err() {
+                    return;
+                }
+                continue;
             }
-            continue;
         };
+
         if raft.leader() == Some(me.0) {
             let own = state.cluster.as_ref().map(|cluster| cluster.id.0.to_be_bytes()).unwrap_or_default();
             let mut replies = exchange(addresses, restore.notice.to_vec(), NOTIFY_TIMEOUT);

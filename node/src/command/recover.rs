@@ -103,16 +103,20 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
     if !args.follow.is_empty() {
         return follow::run(args).await;
     }
+
     // A backup that cannot be read must leave the host untouched.
     let backup = match (&args.kit, &args.from, &args.key) {
         (Some(kit), ..) => Some(kit::fetch(kit, args.accept_loss).await?),
         (None, Some(file), Some(key)) => Some(Source::from_backup(file, key)?),
         _ => None,
     };
-    if let Some(backup) = backup.as_ref().filter(|_| args.summary) {
+    if args.summary
+        && let Some(backup) = &backup
+    {
         print_line(&kit::summary(backup));
         return Ok(());
     }
+
     let config = match &backup {
         Some(backup) if needs_config(args) => create_config(args, backup).await?,
         _ => load_config(args)?,
@@ -125,6 +129,7 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
         }
         other => other,
     })?;
+
     let source = match backup {
         Some(backup) => backup,
         None => Source::from_member(&directory)?,
@@ -135,6 +140,7 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
         print_line("\ndry run: nothing was changed");
         return Ok(());
     }
+
     confirm(args, &plan.source.cluster.name)?;
     let tokens = build::stage(&directory, &plan)?;
     if !args.as_copy {
@@ -146,6 +152,7 @@ pub async fn run(args: &Recover) -> Result<(), CommandError> {
         "cluster '{}' is recovered on {} at revision {}",
         plan.source.cluster.name, plan.name, plan.base
     ));
+
     // The tokens must be shown even if the start fails.
     let started = start(args, &config).await;
     print_line(&plan.next_steps(tokens.as_ref(), args.now));
@@ -167,18 +174,24 @@ async fn create_config(args: &Recover, backup: &Source) -> Result<Config, Comman
         Some(own) => Some(own),
         None => only_address_of_host().map(|ip| SocketAddr::new(ip, DEFAULT_PORT)),
     };
-    if !args.dry_run {
-        systemd::write_missing_config(args.config.config.as_deref(), own)?;
+
+    if args.dry_run {
+        return read_config(args, own);
     }
-    read_config(args, own.filter(|_| args.dry_run))
+    systemd::write_missing_config(args.config.config.as_deref(), own)?;
+    read_config(args, None)
 }
 
 /// Applies `--listen`, and reads the configuration.
 fn load_config(args: &Recover) -> Result<Config, CommandError> {
-    if let Some(address) = args.listen.filter(|_| !args.dry_run) {
+    if args.dry_run {
+        return read_config(args, args.listen);
+    }
+
+    if let Some(address) = args.listen {
         super::listen::configure(args.config.config.as_deref(), address)?;
     }
-    read_config(args, args.listen.filter(|_| args.dry_run))
+    read_config(args, None)
 }
 
 /// `unwritten` is the address that a dry run has not written to the file.

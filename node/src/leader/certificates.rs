@@ -95,18 +95,21 @@ impl Dispatcher {
                 self.hosts.remove(&host);
                 agenda.finish(&state, &host, next_check, now);
             }
+
             self.start_request(&state);
             while self.has_capacity(&state)
                 && let Some(due) = agenda.take_due(&state, now)
             {
                 self.start(due);
             }
+
             let has_records = (state.check_orders().is_ok() && !state.ingress.hosts.is_empty())
                 || !state.ingress.kept.is_empty();
             if has_records {
                 self.clean_up(&state).await;
             }
-            let next = agenda.next().filter(|_| self.has_capacity(&state));
+
+            let next = if self.has_capacity(&state) { agenda.next() } else { None };
             let pause = next.map_or(CLOCK_CHECK_INTERVAL, |next| next.since(now).min(CLOCK_CHECK_INTERVAL));
             drop(state);
             tokio::select! {

@@ -128,8 +128,8 @@ impl Timer {
 
     /// The earliest tick that could be proposed.
     fn next_tick(&self) -> Option<Timestamp> {
-        let first = self.agenda.upcoming().find(|(_, name)| !self.proposing.contains(name));
-        first.map(|(at, _)| *at).filter(|_| self.may_propose())
+        let (at, _) = self.agenda.upcoming().find(|(_, name)| !self.proposing.contains(name))?;
+        self.may_propose().then_some(*at)
     }
 
     fn may_propose(&self) -> bool {
@@ -205,10 +205,12 @@ impl Timer {
         let obstacle = waiting.and_then(|(reading, (at, _))| reading.obstacle(&self.handles, *at));
         self.blocked_since = obstacle.map(|_| self.blocked_since.unwrap_or(now));
         let is_lasting = self.blocked_since.is_some_and(|since| now - since >= REPORT_DELAY);
-        let blocked =
-            obstacle.filter(|_| is_lasting).map(|cause| format!("scheduled jobs are not started: {cause}"));
-        let mut problems: Vec<_> =
-            blocked.into_iter().map(|message| Problem::new(kind::JOB_SCHEDULE, message)).collect();
+
+        let mut problems = Vec::new();
+        if is_lasting && let Some(cause) = obstacle {
+            problems
+                .push(Problem::new(kind::JOB_SCHEDULE, format!("scheduled jobs are not started: {cause}")));
+        }
 
         let mut of_jobs = self.agenda.problems(self.reading.as_ref().and_then(Reading::at_most));
         problems.extend(of_jobs.by_ref().take(MAX_NAMED_PROBLEMS));

@@ -99,11 +99,16 @@ impl Exporter {
 
     async fn export_batch(&mut self, state: &State) {
         let records = self.backlog.oldest(MAX_BATCH);
-        let Some(cluster) = state.cluster.as_ref().filter(|_| !records.is_empty()) else { return };
+        if records.is_empty() {
+            return;
+        }
+        let Some(cluster) = &state.cluster else { return };
+
         let source = spans::Source { id: cluster.id, incarnation: cluster.incarnation, name: &cluster.name };
         let request = spans::request(&source, &records);
         // The files are read for each request, so that credentials can be replaced without a restart.
         let result = async { Endpoint::load(&self.settings).await?.send(&request).await }.await;
+
         let traces = u64::try_from(records.len()).unwrap_or(u64::MAX);
         let now = clock::monotonic();
         self.next_check = result.is_err().then_some(now + FAULT_REPORTED_FOR);
@@ -116,6 +121,7 @@ impl Exporter {
                 Err(ExportError::Temporary { .. }) => {}
             }
         });
+
         if let Err(ExportError::Temporary { retry_after, .. }) = result {
             self.not_before = now + retry_after.unwrap_or_default().clamp(self.retry, LONGEST_RETRY);
             self.retry = Backoff::new(FIRST_RETRY, LONGEST_RETRY).after(self.retry);

@@ -173,19 +173,26 @@ impl Supervisor {
     async fn round(&mut self, state: &Arc<State>) -> Option<Duration> {
         let is_ingress = state.nodes.get(&self.handles.me).is_some_and(|node| state.is_ingress_node(node));
         if !is_ingress || state.routes().next().is_none() {
-            (self.goal, self.certificates, self.failing_since, self.traffic) = Default::default();
+            self.goal = None;
+            self.certificates = Certificates::default();
+            self.failing_since = None;
+            self.traffic = traffic::Ports::default();
+
             self.handles.ingress.send_if_modified(|status| std::mem::take(status) != *status);
             self.handles.problems.set("ingress", Vec::new());
             self.target.send_replace(None);
             let is_stopped = self.has_caught_up && self.runner.stop().await;
             return (!is_stopped).then_some(PAUSE.longest);
         }
+
         let mut report = self.runner.call(&Request::Report).await;
         let error = self.configure(state, &mut report).await.err();
         self.publish(report.as_ref(), error);
+
         // A runner of an earlier release cannot be steered, so all of its requests pass through the load balancer.
         let can_steer = report.as_ref().is_some_and(|it| it.can_steer);
-        self.target.send_replace(self.runner.target().filter(|_| can_steer));
+        self.target.send_replace(if can_steer { self.runner.target() } else { None });
+
         let is_loading = report.as_ref().is_some_and(|it| it.loaded != it.wanted && it.failure.is_none());
         Some(if is_loading { LOADING_PAUSE } else { PAUSE.longest })
     }
@@ -275,14 +282,17 @@ impl Supervisor {
             retiring_processes: report.map_or(0, |report| report.retiring_processes),
             responses,
         });
+
         let silence = || format!("does not respond; see {} on that host", self.runner.log().display());
         // A failure that the task reports is more specific than that of the probe.
         let is_unexplained = report.is_some_and(|report| report.failure.is_none());
-        let fault = self.probe_fault.borrow().clone().filter(|_| is_unexplained);
+        let fault = if is_unexplained { self.probe_fault.borrow().clone() } else { None };
         let fault = fault.map(|cause| format!("fails the probe 'ingress': {cause}"));
         let error = error.or_else(|| report.is_none().then(silence)).or(fault);
         self.failing_since = error.as_ref().map(|_| self.failing_since.unwrap_or(now));
-        let lasting = error.filter(|_| self.failing_since.is_some_and(|since| now - since >= PROBLEM_AFTER));
+        let is_lasting = self.failing_since.is_some_and(|since| now - since >= PROBLEM_AFTER);
+        let lasting = if is_lasting { error } else { None };
+
         let failures = lasting.into_iter().chain(report.and_then(|report| report.failure.clone()));
         let mut problems: Vec<_> = failures
             .map(|failure| Problem::new(kind::INGRESS, format!("the ingress on {name} {failure}")))
@@ -291,7 +301,9 @@ impl Supervisor {
             problems.extend(certificates::rejections(&goal.state, name, &report.rejected));
             problems.extend(self.certificates.closed_routes(&goal.state, name));
         }
-        problems.extend(self.failing_routes().filter(|_| serving.is_some()).take(MAX_FAILING_PORTS));
+        if serving.is_some() {
+            problems.extend(self.failing_routes().take(MAX_FAILING_PORTS));
+        }
         self.handles.problems.set("ingress", problems);
     }
 

@@ -157,13 +157,18 @@ async fn submit_until_applied(
         let command = wanted(&state.borrow_and_update());
         let is_repeated = command.is_some() && command == answered;
         pause = if is_repeated { Backoff::new(PAUSE, LONGEST_PAUSE).after(pause) } else { PAUSE };
+
         let round = async {
             let Some(pending) = &command else { return state.changed().await.is_err() };
             let outcome = submit.submit(pending.clone()).await;
             if let Err(error) = &outcome {
                 tracing::debug!(%error, "cannot update this node's registration yet");
             }
-            answered = command.clone().filter(|_| !matches!(outcome, Err(SubmitError::Unavailable(_))));
+            answered = match outcome {
+                Err(SubmitError::Unavailable(_)) => None,
+                Ok(_) | Err(SubmitError::Refused(_)) => command.clone(),
+            };
+
             // The response may arrive before the entry is applied on this node.
             let applied = state.wait_for(|state| wanted(state) != command);
             tokio::time::timeout(pause, applied).await.is_ok_and(|seen| seen.is_err())

@@ -103,6 +103,7 @@ fn recovered_state(
         notice::sign(cluster, &superseded, &plan.old_authorities, &plan.earlier_notices)
             .map_err(NodeError::from)?
     };
+
     let inputs = RecoveryInputs {
         base: plan.base,
         now: plan.now,
@@ -119,7 +120,9 @@ fn recovered_state(
         copy: plan.is_copy.then_some(cluster),
     };
     let (mut state, me) = source.clone().recovered(inputs).map_err(RecoverError::from)?;
-    if let Some(restore) = state.restore.as_mut().filter(|_| !plan.is_copy) {
+    if !plan.is_copy
+        && let Some(restore) = &mut state.restore
+    {
         let known = &plan.source.known;
         Arc::make_mut(restore).learn(&known.hosts, &known.voters).map_err(RecoverError::from)?;
     }

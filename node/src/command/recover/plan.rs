@@ -60,8 +60,10 @@ impl Plan {
         let member = check_owner(args, directory, &source)?;
         directory.check_switch().map_err(NodeError::from)?;
         let superseded = Superseded::read(directory.path()).map_err(NodeError::from)?;
-        if let Some(superseded) = superseded.clone().filter(|_| args.above.is_none()) {
-            return Err(RecoverError::AlreadyRecovered(superseded).into());
+        if args.above.is_none()
+            && let Some(superseded) = &superseded
+        {
+            return Err(RecoverError::AlreadyRecovered(superseded.clone()).into());
         }
         if args.as_copy
             && guard_session::has_session(&guard_session::local_guard(config))
@@ -70,6 +72,7 @@ impl Plan {
         {
             return Err(RecoverError::GuardInUse(config.node.run_dir.clone()).into());
         }
+
         let name = match member {
             Some(member) => NodeName::new(&member.node_name).map_err(muster_config::ConfigError::from),
             None => config.node_name(),
@@ -78,16 +81,17 @@ impl Plan {
         let addresses = own_addresses(args, config, &source, &name).await?;
 
         // This host's log can know hosts, CAs and revisions that are newer than the backup.
-        let own = args
-            .reads_backup()
-            .then(|| source::replay_if_readable(directory))
-            .flatten()
-            .map(|replayed| replayed.state);
-        own.iter().for_each(|state| source.known.add(state));
+        let replayed = if args.reads_backup() { source::replay_if_readable(directory) } else { None };
+        let own = replayed.map(|replayed| replayed.state);
+        if let Some(state) = &own {
+            source.known.add(state);
+        }
+
         let states = || std::iter::once(&source.state).chain(&own);
         let old_authorities = authorities(states()).map_err(NodeError::from)?;
         let earlier_notices =
             states().filter_map(|state| state.restore.as_ref()).next_back().map(|it| it.notice.to_vec());
+
         let (responses, without_agent) =
             contact_hosts(args, config, &source, &old_authorities, member.map(|_| &name)).await?;
         let views = responses.values().filter_map(|response| response.raft.as_ref());
@@ -140,12 +144,15 @@ impl Plan {
                 self.base
             ),
         ];
+
         if self.is_copy {
             lines.push("\nThe copy gets a new cluster ID. It has no other hosts, fence devices or snapshot schedule, and its".into());
             lines.push("services are stopped. The original cluster is not contacted.".into());
         } else {
             lines.extend(self.describe_hosts());
-            lines.extend(describe_volumes(state).filter(|_| self.source.kit.is_none()));
+            if self.source.kit.is_none() {
+                lines.extend(describe_volumes(state));
+            }
         }
         if self.source.kit.is_some() {
             lines.push("Databases and volumes are restored from the repository, even if a host still has newer data.".into());
@@ -153,6 +160,7 @@ impl Plan {
                 "Those without a backup stay stopped. 'musterctl backup status' shows the restores.".into(),
             );
         }
+
         if !self.without_agent.is_empty() {
             lines.push(format!(
                 "\nwarning: these hosts have no agent, but are not off: {}. Their voter processes run, and so may their \

@@ -87,8 +87,9 @@ fn request(server: &str, query: &str) -> Result<Request<Bytes>, muster_outbound:
 fn parse(status: StatusCode, body: &[u8]) -> Result<u64, QueryError> {
     let failed = |cause: String| Err(QueryError::Failed(cause));
     let document: Value = serde_json::from_slice(body).unwrap_or_default();
-    if let (Some("error"), Some(_), Some(error)) =
-        (document["status"].as_str(), document["errorType"].as_str(), document["error"].as_str())
+    if document["status"] == "error"
+        && document["errorType"].is_string()
+        && let Some(error) = document["error"].as_str()
     {
         let printable = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
         let error: String = error.chars().take(MAX_ERROR_CHARS).map(printable).collect();
@@ -97,6 +98,7 @@ fn parse(status: StatusCode, body: &[u8]) -> Result<u64, QueryError> {
     if !status.is_success() || document["status"] != "success" {
         return failed(format!("the response ({status}) is not a query result; check scale.prometheus"));
     }
+
     let result = &document["data"]["result"];
     let point = match (document["data"]["resultType"].as_str(), result.as_array().map(Vec::as_slice)) {
         (Some("scalar"), _) => result,
@@ -113,6 +115,7 @@ fn parse(status: StatusCode, body: &[u8]) -> Result<u64, QueryError> {
         }
         _ => &Value::Null,
     };
+
     match point[1].as_str().and_then(|text| text.parse::<f64>().ok()) {
         None => failed(
             "the query does not return a number; make scale.query a scalar or an instant vector".to_owned(),

@@ -56,7 +56,11 @@ pub(super) struct Scaler {
 impl Scaler {
     /// Returns `None` unless the service is autoscaled and should run.
     pub(super) fn new(id: u64, service: &Service) -> Option<Self> {
-        let scale = service.spec.scale.clone().filter(|_| service.wanted)?;
+        if !service.wanted {
+            return None;
+        }
+
+        let scale = service.spec.scale.clone()?;
         let interval_ms = millis(scale.interval);
         let down_after_ms = millis(scale.down_after);
         Some(Self {

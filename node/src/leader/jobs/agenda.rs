@@ -58,10 +58,14 @@ impl TickQueue {
     /// Returns whether the job has a new epoch.
     fn update(&mut self, name: &ServiceName, service: &Service) -> bool {
         let previous = self.remove(name);
-        let spec = service.spec.job.as_ref().and_then(|job| job.schedule.as_ref());
-        let Some((spec, job)) = spec.zip(service.job.as_deref()).filter(|_| !service.removing) else {
+        if service.removing {
+            return false;
+        }
+        let Some(spec) = service.spec.job.as_ref().and_then(|job| job.schedule.as_ref()) else {
             return false;
         };
+        let Some(job) = service.job.as_deref() else { return false };
+
         let kept = previous.filter(|entry| entry.epoch == job.epoch);
         let is_new = kept.is_none();
         match kept.map_or_else(|| Schedule::new(spec), |entry| Ok(entry.schedule)) {

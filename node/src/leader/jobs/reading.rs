@@ -39,7 +39,8 @@ impl Reading {
 
     /// The time up to which ticks are due.
     pub(super) fn passed(&self) -> Option<Timestamp> {
-        self.clocks.filter(|_| self.age() < VALIDITY).map(|clocks| clocks.passed)
+        let clocks = self.clocks?;
+        (self.age() < VALIDITY).then_some(clocks.passed)
     }
 
     /// The upper bound of the majority time.

@@ -78,8 +78,12 @@ impl Findings {
             trials.insert(TrialReport { slot: slot.clone(), generation, result: result_of(proof) });
         }
 
+        if !instance.is_set_aside {
+            return None;
+        }
+
         let logs = format!("see 'musterctl service logs {name}'");
-        let cause = match instance.fault.filter(|_| instance.is_set_aside)? {
+        let cause = match instance.fault? {
             Fault::Errors => format!("it fails requests that other instances serve; {logs}"),
             Fault::Stalls => format!("it answers no request, while other instances do; {logs}"),
             // It may still be starting, and the update reports its failure.

@@ -149,7 +149,8 @@ impl Process {
 
     /// Takes over the listening sockets of a predecessor, which then retires.
     fn succeed(&mut self, predecessor: &mut Self, goal: &Goal) {
-        let (Some(from), Some(to)) = (&predecessor.client, &self.client) else { return };
+        let Some(from) = &predecessor.client else { return };
+        let Some(to) = &self.client else { return };
         if let Err(error) = from.share_listeners(to) {
             predecessor.fail(&error);
             return self.fail(&error);

@@ -52,6 +52,7 @@ impl MovedRoutes {
         let port_of = |route: &Route<'a>| (&route.service.name, &route.port.name);
         let current: BTreeMap<_, _> = after.map(|route| ((route.host, route.path), route)).collect();
         let routed: BTreeSet<_> = current.values().map(port_of).collect();
+
         let mut successors: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for route in before.filter(|route| !routed.contains(&port_of(route))) {
             // Until its reload, the ingress applies the access rules of the previous port.
@@ -63,18 +64,23 @@ impl MovedRoutes {
             let successor = current.get(&(route.host, route.path)).filter(is_covered);
             successors.entry(port_of(&route)).or_default().extend(successor.map(port_of));
         }
+
         self.0.retain(|(service, port), (_, since)| {
             now - *since < MOVED_FOR && !routed.contains(&(service, port))
         });
+
         for ((service, port), targets) in successors {
-            let only = targets.first().copied().filter(|_| targets.len() == 1);
-            if let Some((to_service, to_port)) = only.filter(|_| self.0.len() < MAX_ROUTED_PORTS) {
+            if targets.len() == 1
+                && self.0.len() < MAX_ROUTED_PORTS
+                && let Some(&(to_service, to_port)) = targets.first()
+            {
                 let from = (service.clone(), port.clone());
                 let to = (to_service.clone(), to_port.clone());
-                self.0
-                    .values_mut()
-                    .filter(|(target, _)| *target == from)
-                    .for_each(|(target, _)| target.clone_from(&to));
+                for (target, _) in self.0.values_mut() {
+                    if *target == from {
+                        target.clone_from(&to);
+                    }
+                }
                 self.0.insert(from, (to, now));
             }
         }

@@ -109,7 +109,11 @@ impl Tables {
             if service.spec.is_balanced() {
                 self.publishers.insert(name.clone());
             }
-            for port in service.spec.published_ports().filter(|_| self.publishes) {
+            if !self.publishes {
+                continue;
+            }
+
+            for port in service.spec.published_ports() {
                 if let Some(&key) = self.agent_ports.get(&port) {
                     self.conflicts.push(Conflict { service: name.clone(), port, key });
                 }
@@ -142,7 +146,8 @@ impl Tables {
         let wait_ms = lease_ms(state).saturating_mul(2).max(MIN_WAIT_MS);
         let me = state.nodes.get(&self.me);
         let is_ingress = me.is_some_and(|node| state.is_ingress_node(node));
-        let guard = self.guard.filter(|_| is_ingress);
+        let guard = if is_ingress { self.guard } else { None };
+
         for service in self.publishers.iter().filter_map(|name| state.services.get(name)) {
             let spec = &service.spec;
             let of_service: Vec<_> = state.endpoints(&spec.name).collect();
@@ -156,12 +161,16 @@ impl Tables {
                     };
                     endpoints.iter().filter_map(entry).collect()
                 };
+
                 let publish =
                     port.publish.filter(|number| self.publishes && !self.agent_ports.contains_key(number));
                 if let Some(number) = publish {
                     ports.push(Port { number, service: spec.name.to_string(), backends: backends(false) });
                 }
-                if let Some(guard) = guard.filter(|_| port.route.is_some()) {
+
+                if port.route.is_some()
+                    && let Some(guard) = guard
+                {
                     let id = route_id(guard, &spec.name, &port.name);
                     let longest = if service.wanted { MAX_ROUTE_WAIT } else { Duration::ZERO };
                     let longest = u32::try_from(longest.as_millis()).unwrap_or(u32::MAX);
@@ -183,6 +192,7 @@ impl Tables {
                 }
             }
         }
+
         let alias = |(id, target): (RouteId, RouteId)| Some(Route { id, ..routes.get(&target)?.clone() });
         let aliases: Vec<_> =
             guard.into_iter().flat_map(|guard| self.moved.ids(guard)).filter_map(alias).collect();
@@ -193,7 +203,7 @@ impl Tables {
             validity_ms: u32::try_from(ROUTE_VALIDITY.as_millis()).ok(),
             sessions,
             ports,
-            health: guard.filter(|_| !routes.is_empty()).map(health_id),
+            health: if routes.is_empty() { None } else { guard.map(health_id) },
             routes: routes.into_values().chain(aliases).collect(),
         };
         (table, direct)
@@ -226,6 +236,7 @@ fn backend(
         .or_else(|| find(&|own| own.name == published.name))
         .or_else(|| find(&|own| own.route.is_some() && own.route == published.route))?;
     let number = own.number(endpoint.assigned)?;
+
     let admission = match endpoint.readiness {
         _ if !endpoint.serves(published.served_by) => match published.served_by {
             ServedBy::Primary => Admission::Demoted,
@@ -237,10 +248,12 @@ fn backend(
         Readiness::Unhealthy if endpoint.is_last_resort && none_is_ready => Admission::Fallback,
         _ => Admission::Closed,
     };
+    let session = if endpoint.readiness == Readiness::Lost { None } else { endpoint.node.session };
+
     Some(Backend {
         address: SocketAddr::new(*endpoint.addresses.first()?, number),
         generation: endpoint.generation.0,
-        session: endpoint.node.session.filter(|_| endpoint.readiness != Readiness::Lost).map(|id| id.0),
+        session: session.map(|id| id.0),
         is_exclusive: mode.is_exclusive() || endpoint.role == Some(ServedBy::Primary),
         proxy_protocol: own.proxy_protocol,
         admission,

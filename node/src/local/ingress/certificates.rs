@@ -90,10 +90,15 @@ impl Certificates {
         self.next_choice = None;
         for (host, source) in state.routed_hosts() {
             let names = state.certificates_of(host, source);
-            let valid = names.iter().filter(|_| names.len() > 1).find_map(|name| {
-                let bundle = self.entries.get(name)?.bundle.as_ref()?;
-                (now < bundle.not_after() && bundle.covers(host)).then_some((name, bundle.not_after()))
-            });
+            let valid = if names.len() > 1 {
+                names.iter().find_map(|name| {
+                    let bundle = self.entries.get(name)?.bundle.as_ref()?;
+                    (now < bundle.not_after() && bundle.covers(host)).then_some((name, bundle.not_after()))
+                })
+            } else {
+                None
+            };
+
             self.next_choice = self.next_choice.into_iter().chain(valid.map(|(_, end)| end)).min();
             if let Some(name) = valid.map(|(name, _)| name).or(names.first()) {
                 self.served.entry(name.clone()).or_default().insert(host.clone());

@@ -99,6 +99,7 @@ async fn test_own(section: &IngressSection, handles: &Handles, fault: &watch::Se
             }
             continue;
         };
+
         let has_balancer = handles.balancer.borrow().is_up != Some(false);
         let responds = match local_address(section) {
             Some(address) => serves(request(address), || response_count(&status.borrow())).await,
@@ -112,9 +113,11 @@ async fn test_own(section: &IngressSection, handles: &Handles, fault: &watch::Se
             (true, false) => Some("the load balancer is not running; see the agent's log"),
             (true, true) => None,
         };
+
         damper.note(cause);
         // The load balancer reports its own problem.
-        fault.send_replace(cause.filter(|_| !responds && damper.has_failed()).map(str::to_owned));
+        let is_own_fault = !responds && damper.has_failed();
+        fault.send_replace(if is_own_fault { cause.map(str::to_owned) } else { None });
         if let Some(outcome) = &damper.outcome {
             handles.problems.probes.record(probe.clone(), outcome.clone());
         }

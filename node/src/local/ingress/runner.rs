@@ -96,7 +96,9 @@ impl Runner {
         let found = tasks.alive.into_iter().next();
         self.task = found.map(|(name, pid)| Task { socket: PROXY.socket_name(guard, &name), name, pid });
         self.is_absent = self.task.is_none();
-        self.silence = self.silence.filter(|_| !self.is_absent);
+        if self.is_absent {
+            self.silence = None;
+        }
     }
 
     /// Starts a task if there is none, and stops one that hangs or has other settings. `report` is cleared if the task must not
@@ -116,6 +118,7 @@ impl Runner {
             addresses.join(","),
             user.as_deref().unwrap_or_default()
         );
+
         if report.take_if(|report| report.label != label).is_some() {
             tracing::info!("restarting the ingress, because its addresses or its user have changed");
             self.stop_task(PROXY.stop_grace_ms).await;
@@ -132,11 +135,12 @@ impl Runner {
             self.is_absent = false;
             self.start_error = self.start(&id, &label, user).await.err().map(|error| error.to_string());
         }
-        match self.start_error.as_ref().filter(|_| report.is_none()) {
-            Some(error) => {
+
+        match &self.start_error {
+            Some(error) if report.is_none() => {
                 Err(format!("cannot be started: {error}; check the guard, and ingress.user in agent.toml"))
             }
-            None => Ok(()),
+            _ => Ok(()),
         }
     }
 

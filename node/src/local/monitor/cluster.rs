@@ -142,12 +142,12 @@ fn forget_removed_services(problems: &mut Vec<Problem>, state: &State) -> bool {
 
 /// Whether the volumes of a service rule out a failover, which is a problem of its own.
 fn has_volume_problem(state: &State, service: &ServiceName) -> bool {
-    let set = state.volumes.sets.get(service).filter(|_| !state.volume_hosts(service).is_empty());
-    set.is_some_and(|set| {
-        set.single_copy().is_some()
-            || state.needs_both_copies(service)
-            || state.missing_redundancy(set).is_some()
-    })
+    let Some(set) = state.volumes.sets.get(service) else { return false };
+    if state.volume_hosts(service).is_empty() {
+        return false;
+    }
+
+    set.single_copy().is_some() || state.needs_both_copies(service) || state.missing_redundancy(set).is_some()
 }
 
 /// Names a failed probe of the service on another node than `lost`, in parentheses.

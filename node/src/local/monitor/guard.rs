@@ -29,19 +29,28 @@ impl Monitor {
         loop {
             let lease = self.agent.status().await.lease;
             let state = self.state();
+
             // Without heartbeats nothing is measured. That is reported as the loss of the node.
             let sends_heartbeats = |lease: &&LeaseStatus| lease.phase == LeasePhase::Valid;
             let links = lease.as_ref().filter(sends_heartbeats).map_or(&[][..], |lease| &lease.links);
             let (down, mut problems) = link_probe.check(&state, self.me, links);
             let slow = voter_probe.check(&state, self.me, links);
+
+            let stores_links = state.has_features(features::LEVEL_9_LINK_REPORTS);
             let stores_slow_voters = state.has_features(features::LEVEL_14_SAFE_OPERATIONS);
             report.send_replace(LinkReport {
-                down_links: down.filter(|_| state.has_features(features::LEVEL_9_LINK_REPORTS)),
-                slow_voters: slow.keys().copied().filter(|_| stores_slow_voters).collect(),
+                down_links: if stores_links { down } else { None },
+                slow_voters: if stores_slow_voters {
+                    slow.keys().copied().collect()
+                } else {
+                    Default::default()
+                },
             });
+
             problems.splice(0..0, slow.into_values());
             problems.extend(broken_links.check(&state, self.me, links));
             record(findings, Inspection::Links, problems);
+
             if let Some(lease) = &lease {
                 let problem = watchdog_problem(&self.name, self.agent.watchdog(), lease.watchdog.as_deref());
                 record(findings, Inspection::Watchdog, problem.into_iter().collect());

@@ -173,12 +173,16 @@ impl Monitor {
             );
             problems.push(Problem::new(kind::LIBRARY_REPLACED, message));
         }
+
         // `program_replaced` has the same remedy.
         for other in findings.borrow().get(&Inspection::Services).into_iter().flatten() {
-            if let Some(service) = other.service.as_ref().filter(|_| other.kind == kind::PROGRAM_REPLACED) {
+            if other.kind == kind::PROGRAM_REPLACED
+                && let Some(service) = &other.service
+            {
                 services.remove(service);
             }
         }
+
         let mut services = services.into_iter();
         let named = services.by_ref().take(MAX_SERVICES_NAMED);
         problems.extend(named.map(|(service, users)| users.problem(&state, node, service)));

@@ -20,13 +20,17 @@ const DETACHED: &str = "/ (deleted)";
 pub(super) fn replaced(pid: i32) -> Option<PathBuf> {
     let own = std::env::current_exe().ok().map(|path| without_deleted(&path).unwrap_or(path));
     let is_own = |path: &PathBuf| own.as_ref().is_some_and(|own| own.file_name() == path.file_name());
+
     let mut processes = vec![pid.to_string()];
     let mut next = 0;
-    while let Some(pid) = processes.get(next).filter(|_| next < MAX_PROCESSES).cloned() {
+    while next < MAX_PROCESSES
+        && let Some(pid) = processes.get(next).cloned()
+    {
         let process = Path::new("/proc").join(&pid);
         if let Some(program) = replaced_program(&process).filter(|program| !is_own(program)) {
             return Some(program);
         }
+
         let children =
             fs::read_to_string(process.join("task").join(&pid).join("children")).unwrap_or_default();
         processes.extend(children.split_whitespace().take(MAX_PROCESSES).map(str::to_owned));

@@ -197,7 +197,8 @@ fn wildcard_listeners(table: impl BufRead) -> Vec<u16> {
     let listeners = lines.take_while(|line| line.split_whitespace().nth(3) == Some(LISTEN));
     let port = |line: String| {
         let (address, port) = line.split_whitespace().nth(1)?.split_once(':')?;
-        u16::from_str_radix(port, 16).ok().filter(|_| address.bytes().all(|digit| digit == b'0'))
+        let is_wildcard = address.bytes().all(|digit| digit == b'0');
+        if is_wildcard { u16::from_str_radix(port, 16).ok() } else { None }
     };
     listeners.filter_map(port).collect()
 }

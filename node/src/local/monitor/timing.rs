@@ -9,11 +9,10 @@ impl Monitor {
         loop {
             let state = self.state();
             let in_use_ms = self.raft.election_max_ms();
-            let timing = state
-                .cluster
-                .as_ref()
-                .map(|cluster| cluster.timing)
-                .filter(|_| state.membership.contains(self.me));
+            let timing = match &state.cluster {
+                Some(cluster) if state.membership.contains(self.me) => Some(cluster.timing),
+                _ => None,
+            };
             let problem = timing.filter(|timing| !timing.outlasts_election(in_use_ms)).map(|timing| {
                 let message = format!(
                     "the agent of {} still uses election timeouts of up to {in_use_ms} ms, too long for a lease of {} ms; \

@@ -74,14 +74,19 @@ impl VoterLinkProbe {
             state.membership.voters().into_iter().filter(|id| is_voter && *id != me).collect();
         let is_new_timing = self.timing.replace(timing) != Some(timing);
         self.links.retain(|id, _| others.contains(id));
+
         // A longer interval takes effect only when the agent restarts, and a shorter one may do so at any time.
         let raft_heartbeat_ms = timing.raft_heartbeat_ms.min(self.in_use_ms);
         let allowed = Timing { raft_heartbeat_ms, ..timing }.max_round_trip();
+
         let is_witness = |id: NodeId| state.nodes.get(&id).is_some_and(|node| node.role == Role::Witness);
         let problem = |id: NodeId| {
             let link = self.links.entry(id).or_default();
-            link.finding.take_if(|_| is_new_timing);
+            if is_new_timing {
+                link.finding = None;
+            }
             link.observe(best_link(links, id, timing), allowed);
+
             let cause = describe(link.finding?, timing, allowed);
             let role = if is_witness(id) { "witness" } else { "voter" };
             let message =

@@ -137,11 +137,16 @@ async fn watch(authorizer: Authorizer, principal: Principal, ended: Cancellation
 /// it cannot fall back to the rights of the connection.
 fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
-    let value = values.next()?.to_str().ok().filter(|_| values.next().is_none());
-    let credentials = value.and_then(|value| value.split_once(' '));
-    Some(
-        credentials
-            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
-            .map_or("", |(_, token)| token.trim()),
-    )
+    let first = values.next()?;
+    let is_only_value = values.next().is_none();
+
+    if is_only_value
+        && let Ok(value) = first.to_str()
+        && let Some((scheme, token)) = value.split_once(' ')
+        && scheme.eq_ignore_ascii_case("bearer")
+    {
+        Some(token.trim())
+    } else {
+        Some("")
+    }
 }

@@ -215,17 +215,21 @@ impl Keys {
         users: &BTreeMap<SecretName, Users>,
     ) -> Vec<String> {
         let mut lines = Vec::new();
-        let with_query = rules.redirects.paths().iter().filter(|_| rules.keep_query);
-        let with_query = with_query.map(|(path, target)| (path, split_at_query(target)));
+
+        let mut before_query = String::new();
         if rules.keep_query {
-            let fragments = with_query.clone().map(|(path, (_, fragment))| (path, fragment));
-            let content = map_file(fragments.filter(|(_, fragment)| !fragment.is_empty()));
-            self.files.insert(format!("{backend}.after-query"), content);
+            let split = rules.redirects.paths().iter().map(|(path, target)| (path, split_at_query(target)));
+            before_query = map_file(split.clone().map(|(path, (base, _))| (path, base)));
+
+            let fragments = split.map(|(path, (_, fragment))| (path, fragment));
+            let after_query = map_file(fragments.filter(|(_, fragment)| !fragment.is_empty()));
+            self.files.insert(format!("{backend}.after-query"), after_query);
         }
+
         for (extension, content, rule) in [
             ("allow", list(&rules.allow), ALLOW),
             ("hosts", map_file(rules.redirects.hosts()), REDIRECT_HOST),
-            ("before-query", map_file(with_query.map(|(path, (base, _))| (path, base))), REDIRECT_QUERY),
+            ("before-query", before_query, REDIRECT_QUERY),
             ("paths", map_file(rules.redirects.paths()), REDIRECT_PATH),
         ] {
             if !content.is_empty() {
@@ -233,6 +237,7 @@ impl Keys {
                 lines.push(rule.to_owned());
             }
         }
+
         lines.extend(rules.basic_auth.as_ref().map(|secret| {
             if users.contains_key(secret) {
                 BASIC_AUTH.replace("@USERS@", &format!("users-{secret}"))

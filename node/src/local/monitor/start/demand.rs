@@ -46,21 +46,25 @@ impl Needs {
                 is_on_bridge && container.ports.iter().any(|port| port.protocol == Protocol::Tcp),
             ),
         ];
+
         let words = container.env.values().chain(&container.command).chain(&container.entrypoint);
         let formats = task.shorthand.formats.values().flat_map(|format| [&format.before, &format.after]);
         let texts =
             words.chain(formats).map(String::as_str).chain(task.files.iter().map(|file| &*file.content));
         // The name and the port are often in separate settings.
         let names_host = is_on_bridge && texts.clone().any(|text| text.contains(HOST_NAME));
-        let numbers = texts.filter(|_| names_host).flat_map(|text| text.split(|c: char| !c.is_ascii_digit()));
+        let host_ports = if names_host {
+            let numbers = texts.flat_map(|text| text.split(|c: char| !c.is_ascii_digit()));
+            numbers.filter_map(|number| number.parse().ok()).filter(|port| published.contains(port)).collect()
+        } else {
+            BTreeSet::new()
+        };
+
         Self {
             service: service.clone(),
             engine: container.engine,
             steps: steps.into_iter().filter_map(|(step, is_needed)| is_needed.then_some(step)).collect(),
-            host_ports: numbers
-                .filter_map(|it| it.parse().ok())
-                .filter(|it| published.contains(it))
-                .collect(),
+            host_ports,
         }
     }
 }
@@ -82,8 +86,12 @@ impl Demand {
             IpAddr::V4(address) if !address.is_loopback() => Some(address),
             IpAddr::V4(_) | IpAddr::V6(_) => None,
         });
-        let services = state.services.values().filter(|_| address.is_some());
-        let published = services.flat_map(|service| service.spec.published_ports()).collect();
+        let published = if address.is_some() {
+            state.services.values().flat_map(|service| service.spec.published_ports()).collect()
+        } else {
+            BTreeSet::new()
+        };
+
         let mut containers = Vec::new();
         for service in eligible(state, me).into_iter().filter_map(|spec| state.services.get(&spec.name)) {
             let spec = service.next_version().spec.with_example_ports();
@@ -116,8 +124,12 @@ impl Demand {
         let is_on_bridge = self.containers.iter().any(|needs| needs.steps.contains(&Step::Bridge));
         let named: BTreeSet<u16> =
             self.containers.iter().flat_map(|needs| &needs.host_ports).copied().collect();
-        let ports = named.iter().chain(self.published.difference(&named)).filter(|_| is_on_bridge);
-        let host_ports = ports.copied().take(MAX_HOST_PORTS).collect();
+        let host_ports = if is_on_bridge {
+            named.iter().chain(self.published.difference(&named)).copied().take(MAX_HOST_PORTS).collect()
+        } else {
+            BTreeSet::new()
+        };
+
         Some(Request {
             engine: self.containers.first()?.engine.into(),
             last,

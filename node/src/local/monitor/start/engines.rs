@@ -222,7 +222,7 @@ impl Prober<'_> {
             return None;
         }
         let tested = self.demand.request()?.host_ports;
-        tested.first().copied().filter(|_| tested.is_subset(&findings.blocked_ports))
+        if tested.is_subset(&findings.blocked_ports) { tested.first().copied() } else { None }
     }
 }
 

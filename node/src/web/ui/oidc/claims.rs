@@ -98,7 +98,10 @@ pub(super) fn are_complete(claims: &Value, config: &OidcSection) -> bool {
 /// Adds the claims of a UserInfo response that the ID token lacks. Returns `false` if it describes another user.
 pub(super) fn merge(claims: &mut Value, user_info: Value) -> bool {
     let is_same_user = user_info["sub"] == claims["sub"];
-    if let (true, Value::Object(claims), Value::Object(extra)) = (is_same_user, claims, user_info) {
+    if is_same_user
+        && let Value::Object(claims) = claims
+        && let Value::Object(extra) = user_info
+    {
         for (name, value) in extra {
             claims.entry(name).or_insert(value);
         }
@@ -109,8 +112,9 @@ pub(super) fn merge(claims: &mut Value, user_info: Value) -> bool {
 /// Returns the user's name for the audit trail. Its prefix distinguishes it from the names of the cluster's own users.
 pub(super) fn name(claims: &Value, config: &OidcSection) -> Option<String> {
     let is_unverified = claims["email_verified"] == false || claims["email_verified"] == "false";
-    let preferred =
-        claim(claims, &config.name_claim).filter(|_| !(config.name_claim == "email" && is_unverified));
+    let is_unverified_email = config.name_claim == "email" && is_unverified;
+    let preferred = if is_unverified_email { None } else { claim(claims, &config.name_claim) };
+
     let is_usable =
         |name: &&str| (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.contains(char::is_control);
     let name = preferred.into_iter().chain(claims.get("sub")).filter_map(Value::as_str).find(is_usable)?;

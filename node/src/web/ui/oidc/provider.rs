@@ -161,8 +161,9 @@ impl Provider {
         };
         let methods = self.metadata.token_endpoint_auth_methods_supported.as_ref();
         let lists = |name: &str| methods.is_some_and(|methods| methods.iter().any(|method| method == name));
-        if let Some(secret) = secret.as_deref().filter(|_| methods.is_none() || lists("client_secret_basic"))
-        {
+        let accepts_basic = methods.is_none() || lists("client_secret_basic");
+
+        if accepts_basic && let Some(secret) = secret.as_deref() {
             // RFC 6749, section 2.3.1.
             let escape = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
             let credentials = STANDARD.encode(format!("{}:{}", escape(&config.client_id), escape(secret)));
@@ -173,6 +174,7 @@ impl Provider {
                 result => return result,
             }
         }
+
         let mut form = grant.to_vec();
         form.push(("client_id", config.client_id.as_str()));
         form.extend(secret.as_deref().map(|secret| ("client_secret", secret)));
@@ -181,9 +183,9 @@ impl Provider {
 
     /// Returns the claims of the UserInfo endpoint, if the provider has one.
     pub(super) async fn user_info(&self, tokens: &Tokens) -> Result<Option<Value>, RequestError> {
-        let (Some(url), Some(token)) = (&self.metadata.userinfo_endpoint, &tokens.access_token) else {
-            return Ok(None);
-        };
+        let Some(url) = &self.metadata.userinfo_endpoint else { return Ok(None) };
+        let Some(token) = &tokens.access_token else { return Ok(None) };
+
         let request = Request::get(url).header(header::AUTHORIZATION, format!("Bearer {token}"));
         send(&self.client, "user information", request, String::new()).await.map(Some)
     }

@@ -81,6 +81,7 @@ pub fn validate_close<R: Rules>(
     if R::CLOSE_CHECKS_REOPENS && close.reopens != current {
         return Err(CloseRefusal::OtherReopens { current });
     }
+
     let mut promised = BTreeSet::new();
     for &(node, boot) in &close.promises {
         if !membership.contains(node) {
@@ -93,8 +94,9 @@ pub fn validate_close<R: Rules>(
             return Err(CloseRefusal::OldBoot { node });
         }
     }
-    let enough = membership.is_majority(|node| promised.contains(&node));
-    if enough || (!R::CLOSE_NEEDS_MAJORITY && !promised.is_empty()) {
+
+    let is_majority = membership.is_majority(|node| promised.contains(&node));
+    if is_majority || (!R::CLOSE_NEEDS_MAJORITY && !promised.is_empty()) {
         Ok(())
     } else {
         Err(CloseRefusal::NoMajority)

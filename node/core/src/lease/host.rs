@@ -177,6 +177,8 @@ impl<R: Rules> HostLease<R> {
             (Phase::Active, Some(kill_at)) => reached(now, kill_at),
             (Phase::Active | Phase::Suspended | Phase::Killing | Phase::Fencing | Phase::Ended, _) => false,
         };
+
+        // A suspension has its own time limit, so it is checked on every call (R29).
         if is_over || self.phase == Phase::Suspended {
             self.phase = self.phase_without_lease(now);
         }
@@ -196,18 +198,24 @@ impl<R: Rules> HostLease<R> {
             Phase::Suspended => self.is_majority_reachable() || !R::HEARTBEATS_FOLLOW_PROBES,
             Phase::Killing | Phase::Fencing | Phase::Ended => false,
         };
-        is_allowed.then(|| {
-            self.forget_probe_replies();
-            Heartbeat {
-                tenure: self.grant.tenure,
-                seq: self.sends.record(now),
-                list: self.grant.list.version(),
-                agent_present,
-                lease: Some(LeaseReport {
-                    epoch: self.held.map_or(Epoch(0), |held| held.confirmed),
-                    remaining_ms: u32::try_from(self.remaining(now).as_millis()).unwrap_or(u32::MAX),
-                }),
-            }
+        if !is_allowed {
+            return None;
+        }
+
+        // R29: each majority of probe replies allows only one heartbeat.
+        self.forget_probe_replies();
+        let seq = self.sends.record(now);
+
+        let lease = LeaseReport {
+            epoch: self.held.map_or(Epoch(0), |held| held.confirmed),
+            remaining_ms: u32::try_from(self.remaining(now).as_millis()).unwrap_or(u32::MAX),
+        };
+        Some(Heartbeat {
+            tenure: self.grant.tenure,
+            seq,
+            list: self.grant.list.version(),
+            agent_present,
+            lease: Some(lease),
         })
     }
 
@@ -239,13 +247,18 @@ impl<R: Rules> HostLease<R> {
 
     /// Returns the time until the next heartbeat, probe or `Fenced` is due; zero if it is due now. `None` in phases that send none.
     pub fn send_due_in(&mut self, now: HostInstant) -> Option<Duration> {
-        let last = match self.phase(now) {
-            Phase::Suspended if self.is_majority_reachable() => None,
+        let last_sent = match self.phase(now) {
+            // The heartbeat that follows a majority of probe replies does not wait for the period.
+            Phase::Suspended if self.is_majority_reachable() => return Some(Duration::ZERO),
             Phase::Waiting | Phase::Active | Phase::Suspended => self.sends.last().map(|(_, sent)| sent),
             Phase::Fencing => self.fenced_at,
             Phase::Killing | Phase::Ended => return None,
         };
-        Some(last.map_or(Duration::ZERO, |last| self.period().saturating_sub(now.longest_since(last))))
+
+        match last_sent {
+            Some(sent) => Some(self.period().saturating_sub(now.longest_since(sent))),
+            None => Some(Duration::ZERO),
+        }
     }
 
     /// Processes a voter's response. The caller must have verified its MAC under the session key.
@@ -253,6 +266,7 @@ impl<R: Rules> HostLease<R> {
         let phase = self.phase(now);
         match answer {
             Answer::Closed(closed) if closed.tenure == self.grant.tenure => self.on_closed(phase),
+            // R4: once killing has begun, a late ack must not renew the lease.
             Answer::Ack(ack) if ack.tenure == self.grant.tenure && phase <= Phase::Suspended => {
                 self.on_ack(now, ack)
             }
@@ -310,6 +324,8 @@ impl<R: Rules> HostLease<R> {
         let is_alive = self.phase(now) == Phase::Active;
         let kill_at = self.kill_at()?;
         let at_ns = if is_alive { timer::fires_at_ns(now, kill_at) } else { now.boottime_ns };
+
+        // A value of zero would disarm the timer.
         Some(at_ns.max(1))
     }
 
@@ -333,6 +349,7 @@ impl<R: Rules> HostLease<R> {
         if self.phase(now) != Phase::Fencing || self.send_due_in(now) != Some(Duration::ZERO) {
             return None;
         }
+
         self.fenced_at = Some(now);
         Some(Fenced { tenure: self.grant.tenure })
     }
@@ -341,7 +358,8 @@ impl<R: Rules> HostLease<R> {
     #[must_use]
     pub fn save(&self) -> HostLeaseState {
         // The deadline already includes the other votes, and the next heartbeat replaces them.
-        let initial = self.votes.iter().filter(|vote| vote.grant.is_none());
+        let votes_in_epoch_0 = self.votes.iter().filter(|vote| vote.grant.is_none());
+
         HostLeaseState {
             grant: self.grant.clone(),
             granted_at: self.granted_at.into(),
@@ -355,7 +373,7 @@ impl<R: Rules> HostLease<R> {
             deadline: self.deadline.map(Into::into),
             base_seq: self.base_seq,
             sends: self.sends.iter().map(|(seq, sent)| (seq, sent.into())).collect(),
-            votes: initial.map(|vote| (vote.voter, vote.membership, vote.seq)).collect(),
+            votes: votes_in_epoch_0.map(|vote| (vote.voter, vote.membership, vote.seq)).collect(),
             epoch: self.held,
             fenced_at: self.fenced_at.map(Into::into),
         }
@@ -365,6 +383,7 @@ impl<R: Rules> HostLease<R> {
     #[must_use]
     pub fn restore(now: HostInstant, state: HostLeaseState) -> Self {
         let deadline: Option<HostInstant> = state.deadline.map(Into::into);
+
         let mut lease = Self::new(now, state.grant);
         lease.granted_at = state.granted_at.into();
         lease.phase = match (state.phase, deadline) {
@@ -378,6 +397,7 @@ impl<R: Rules> HostLease<R> {
         lease.deadline = deadline;
         lease.base_seq = state.base_seq;
         lease.held = state.epoch;
+
         lease.sends.restore(state.sends.into_iter().map(|(seq, sent)| (seq, sent.into())));
         for (voter, membership, seq) in state.votes {
             lease.votes.record(Vote { voter, membership, seq, grant: None });
@@ -388,7 +408,10 @@ impl<R: Rules> HostLease<R> {
 
     fn on_closed(&mut self, phase: Phase) -> HostEffect {
         // After a suspension `Fenced` is still sent, because a held slot may wait for it (R21).
-        self.closed_seen |= self.suspension.is_none();
+        if self.suspension.is_none() {
+            self.closed_seen = true;
+        }
+
         match phase {
             Phase::Waiting | Phase::Active | Phase::Suspended => {
                 self.phase = Phase::Killing;
@@ -410,19 +433,17 @@ impl<R: Rules> HostLease<R> {
 
     /// Rebuilds the targets, and returns whether they changed.
     fn list_targets(&mut self) -> bool {
-        let offered = self.offers.iter().flat_map(|(_, list)| &list.voters);
-        let mut targets: Vec<Target> = self
-            .grant
-            .list
-            .voters
-            .iter()
-            .chain(offered)
-            .flat_map(|entry| {
-                entry.addresses.iter().map(|address| Target { voter: entry.node, address: *address })
-            })
-            .collect();
+        let offered = self.offers.lists().flat_map(|list| &list.voters);
+
+        let mut targets = Vec::new();
+        for voter in self.grant.list.voters.iter().chain(offered) {
+            for &address in &voter.addresses {
+                targets.push(Target { voter: voter.node, address });
+            }
+        }
         targets.sort_unstable();
         targets.dedup();
+
         let changed = targets != self.targets;
         self.targets = targets;
         changed
@@ -443,7 +464,7 @@ impl<R: Rules> HostLease<R> {
 
 /// Whether the adopted list or any offered list contains this voter.
 fn is_named(list: &VoterList, offers: &Offers, voter: NodeId) -> bool {
-    list.membership.contains(voter) || offers.iter().any(|(_, list)| list.membership.contains(voter))
+    list.membership.contains(voter) || offers.lists().any(|offered| offered.membership.contains(voter))
 }
 
 /// Whether one of the two clocks has reached its value: the host takes the larger elapsed time (R3).

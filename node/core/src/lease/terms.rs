@@ -90,8 +90,10 @@ impl Terms {
     pub fn settled<R: Rules>(&self, epoch: Epoch) -> Option<Self> {
         if epoch == self.epoch {
             Some(Self { bound_ms: self.limit_ms(), ..*self })
+        } else if R::SETTLED_NEEDS_CURRENT_EPOCH {
+            None
         } else {
-            (!R::SETTLED_NEEDS_CURRENT_EPOCH).then_some(Self { bound_ms: self.timing.ttl_ms, ..*self })
+            Some(Self { bound_ms: self.timing.ttl_ms, ..*self })
         }
     }
 

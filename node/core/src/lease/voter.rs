@@ -133,9 +133,11 @@ impl<R: Rules> VoterLease<R> {
             rules: PhantomData,
         };
         voter.take_over(now, applied);
+
         if !R::RESET_ON_START {
             for session in voter.sessions.values_mut() {
-                (session.last_ack, session.not_before) = Default::default();
+                session.last_ack = HostInstant::default();
+                session.not_before = HostInstant::default();
             }
         }
         voter
@@ -164,7 +166,10 @@ impl<R: Rules> VoterLease<R> {
         if R::GATE_ON_APPEND && !self.pending.is_empty() {
             return Err(Refusal::MembershipPending);
         }
-        if R::NEEDS_VOTER_UP && !self.up { Err(Refusal::NotUp) } else { Ok(()) }
+        if R::NEEDS_VOTER_UP && !self.up {
+            return Err(Refusal::NotUp);
+        }
+        Ok(())
     }
 
     // ---- the log and the applied state --------------------------------------------------------------------
@@ -185,11 +190,13 @@ impl<R: Rules> VoterLease<R> {
     /// all ages (R6).
     pub fn list_applied(&mut self, now: HostInstant, list: Arc<VoterList>) {
         self.tick(now);
+
         let id = list.membership.id;
-        let new_membership = id != self.list.membership.id;
+        let is_new_membership = id != self.list.membership.id;
         self.list = list;
         self.pending.retain(|pending| *pending > id);
-        if new_membership && R::RESET_ON_MEMBERSHIP {
+
+        if is_new_membership && R::RESET_ON_MEMBERSHIP {
             self.reset(now);
         }
     }
@@ -226,6 +233,7 @@ impl<R: Rules> VoterLease<R> {
         self.tick(now);
         let Some(known) = self.sessions.get_mut(&session) else { return };
         known.set_terms::<R>(now, Some(terms));
+
         // A voter that replays its log after a restart may have granted under these terms before.
         if !self.up && R::RESET_ON_START {
             known.reset::<R>(now);
@@ -261,7 +269,9 @@ impl<R: Rules> VoterLease<R> {
     pub fn tick(&mut self, now: HostInstant) {
         let since = self.last_tick;
         if now.longest_since(since) > STALL {
-            self.sessions.values_mut().for_each(|session| session.shift::<R>(since, now));
+            for session in self.sessions.values_mut() {
+                session.shift::<R>(since, now);
+            }
         }
         self.last_tick = now;
     }
@@ -288,6 +298,7 @@ impl<R: Rules> VoterLease<R> {
         heartbeat: &Heartbeat,
     ) -> Result<Answer, NoAnswer> {
         self.tick(now);
+
         let SessionIdentity { node, session, .. } = heartbeat.tenure;
         if !self.is_ours(heartbeat.tenure) {
             return Err(NoAnswer::OtherCluster);
@@ -295,36 +306,49 @@ impl<R: Rules> VoterLease<R> {
         if self.is_closed(session) && R::UNKNOWN_IS_NOT_OPEN {
             return Ok(Answer::Closed(self.closed(heartbeat.tenure)));
         }
-        let votes = self.votes_for(heartbeat.list)?;
-        let (is_new, release, terms) = match self.sessions.get_mut(&session) {
-            Some(known) => {
-                check_sender::<R>(known, node, heartbeat.seq, votes)?;
-                let is_new = heartbeat.seq > known.highest_seq;
-                if is_new {
-                    record_heartbeat::<R>(known, now, self.wall, heartbeat);
-                }
-                // A late heartbeat from before the guard's upgrade would get the first TTL, which the wait may not cover.
-                if heartbeat.lease.is_none() && known.granted.is_some() {
-                    return Err(NoAnswer::Replayed);
-                }
-                // A duplicate does not extend the wait, so it gets no more than was granted already.
-                (is_new, votes && known.release, known.granted)
+
+        let is_voter = self.votes_for(heartbeat.list)?;
+        let Some(known) = self.sessions.get_mut(&session) else {
+            // R2(d): an unknown session is not open.
+            if R::UNKNOWN_IS_NOT_OPEN {
+                return Err(NoAnswer::NotNow);
             }
-            None if R::UNKNOWN_IS_NOT_OPEN => return Err(NoAnswer::NotNow),
-            None => (true, false, None),
+            return Ok(Answer::Ack(self.ack(heartbeat, true)));
         };
+        check_sender::<R>(known, node, heartbeat.seq, is_voter)?;
+
+        let is_new = heartbeat.seq > known.highest_seq;
+        if is_new {
+            record_heartbeat::<R>(known, now, self.wall, heartbeat);
+        }
+
+        // A late heartbeat from before the guard's upgrade would get the first TTL, which the wait may not cover.
+        if heartbeat.lease.is_none() && known.granted.is_some() {
+            return Err(NoAnswer::Replayed);
+        }
+
+        // A duplicate does not extend the wait, so it gets no more than was granted already.
+        let terms = known.granted;
+        let release = is_voter && known.release;
+        Ok(Answer::Ack(Ack { release, terms, ..self.ack(heartbeat, is_new) }))
+    }
+
+    /// The ack of a heartbeat, without terms and without a request to release the session.
+    fn ack(&self, heartbeat: &Heartbeat, is_new: bool) -> Ack {
         let version = self.list.version();
-        Ok(Answer::Ack(Ack {
+        // Only the first copy of a heartbeat gets the list. Anyone can replay a copy, so its response must not amplify traffic.
+        let sends_list = is_new && heartbeat.list < version;
+
+        Ack {
             tenure: heartbeat.tenure,
             voter: self.identity.node,
             boot: self.identity.boot,
             seq: heartbeat.seq,
             list_version: version,
-            // Only the first copy of a heartbeat gets the list. Anyone can replay a copy, so its response must not amplify traffic.
-            list: (is_new && heartbeat.list < version).then(|| Arc::clone(&self.list)),
-            release,
-            terms,
-        }))
+            list: sends_list.then(|| Arc::clone(&self.list)),
+            release: false,
+            terms: None,
+        }
     }
 
     /// R29: responds to a probe whose MAC the caller has verified, if it would ack a heartbeat. The session's age is unchanged.
@@ -339,9 +363,11 @@ impl<R: Rules> VoterLease<R> {
         if self.is_closed(tenure.session) {
             return Ok(Answer::Closed(self.closed(tenure)));
         }
-        let votes = self.votes_for(list)?;
+
+        let is_voter = self.votes_for(list)?;
         let known = self.sessions.get_mut(&tenure.session).ok_or(NoAnswer::NotNow)?;
-        check_sender::<R>(known, tenure.node, seq, votes)?;
+        check_sender::<R>(known, tenure.node, seq, is_voter)?;
+
         known.highest_probe = known.highest_probe.max(seq);
         Ok(Answer::ProbeReply(ProbeReply { tenure, voter: self.identity.node, seq }))
     }
@@ -363,6 +389,7 @@ impl<R: Rules> VoterLease<R> {
         if !self.is_ours(fenced.tenure) {
             return FencedEffect::Ignore;
         }
+
         match self.sessions.get(&session) {
             Some(known) if known.node == node => FencedEffect::Forward(session),
             Some(_) => FencedEffect::Ignore,
@@ -382,6 +409,7 @@ impl<R: Rules> VoterLease<R> {
     /// Returns the ages of all open sessions. An age report is not a promise (R5).
     pub fn ages(&mut self, now: HostInstant) -> AgeReports {
         self.tick(now);
+
         let report = |(session, known): (&SessionId, &Tracked)| AgeReport {
             session: *session,
             age: known.age(now),
@@ -409,22 +437,24 @@ impl<R: Rules> VoterLease<R> {
     pub fn promise(&mut self, now: HostInstant, request: CloseRequest) -> Result<Promise, Refusal> {
         self.tick(now);
         self.readiness()?;
-        let own = self.list.membership.id;
-        let VoterIdentity { node: voter, boot, .. } = self.identity;
-        let known = self.sessions.get_mut(&request.session).ok_or(Refusal::NotOpen)?;
-        if R::PROMISE_NAMES_OWN_MEMBERSHIP && request.membership != own {
-            return Err(Refusal::OtherMembership { own });
+
+        let CloseRequest { session, membership, reopens } = request;
+        let own_membership = self.list.membership.id;
+        let known = self.sessions.get_mut(&session).ok_or(Refusal::NotOpen)?;
+        if R::PROMISE_NAMES_OWN_MEMBERSHIP && membership != own_membership {
+            return Err(Refusal::OtherMembership { own: own_membership });
         }
-        if R::PROMISE_NAMES_OWN_REOPENS && request.reopens != known.reopens {
+        if R::PROMISE_NAMES_OWN_REOPENS && reopens != known.reopens {
             return Err(Refusal::OtherReopens { own: known.reopens });
         }
+
         let wait = known.wait(now);
         if R::PROMISE_NEEDS_AGE && !wait.is_zero() {
             return Err(Refusal::TooYoung { wait });
         }
-        known.promised = Some(request.reopens);
-        let CloseRequest { session, membership, reopens } = request;
-        Ok(Promise { session, membership, reopens, voter, boot })
+
+        known.promised = Some(reopens);
+        Ok(Promise { session, membership, reopens, voter: self.identity.node, boot: self.identity.boot })
     }
 
     /// R28: the promises that a successor with the same boot must keep, each with its reopen count.
@@ -437,12 +467,15 @@ impl<R: Rules> VoterLease<R> {
     /// predecessor must have stopped, and this voter must have applied at least the same entries.
     pub fn keep_promises(&mut self, promises: &[(SessionId, Reopens)]) {
         for (session, reopens) in promises {
-            if let Some(known) = self.sessions.get_mut(session).filter(|known| *reopens >= known.reopens) {
+            if let Some(known) = self.sessions.get_mut(session)
+                && *reopens >= known.reopens
+            {
                 known.promised = Some(*reopens);
             }
         }
     }
 
+    /// Replaces the applied state. A session that is still open keeps its age, and its promise unless it was reopened.
     fn take_over(&mut self, now: HostInstant, applied: Applied) {
         let mut before = std::mem::take(&mut self.sessions);
         for open in applied.sessions {
@@ -456,6 +489,7 @@ impl<R: Rules> VoterLease<R> {
             };
             self.sessions.insert(open.session, known);
         }
+
         self.revision = self.revision.max(applied.revision);
         self.list = applied.list;
         self.pending = applied.pending;
@@ -468,7 +502,9 @@ impl<R: Rules> VoterLease<R> {
     }
 
     fn reset(&mut self, now: HostInstant) {
-        self.sessions.values_mut().for_each(|session| session.reset::<R>(now));
+        for session in self.sessions.values_mut() {
+            session.reset::<R>(now);
+        }
     }
 
     fn is_ours(&self, tenure: SessionIdentity) -> bool {
@@ -506,10 +542,10 @@ fn tracked<R: Rules>(now: HostInstant, open: OpenSession) -> Tracked {
 }
 
 /// The conditions on an open session that heartbeats and probes share.
-fn check_sender<R: Rules>(known: &Tracked, node: NodeId, seq: u64, votes: bool) -> Result<(), NoAnswer> {
+fn check_sender<R: Rules>(known: &Tracked, node: NodeId, seq: u64, is_voter: bool) -> Result<(), NoAnswer> {
     if known.node != node {
         Err(NoAnswer::OtherNode)
-    } else if votes && R::PROMISE_ENDS_ACKS && known.promised.is_some() {
+    } else if is_voter && R::PROMISE_ENDS_ACKS && known.promised.is_some() {
         Err(NoAnswer::NotNow)
     } else if known.is_behind(seq) {
         Err(NoAnswer::Replayed)
@@ -523,19 +559,30 @@ fn record_heartbeat<R: Rules>(known: &mut Tracked, now: HostInstant, wall: Times
     known.highest_seq = heartbeat.seq;
     known.last_ack = now;
     known.guard = Some(GuardReport { membership: heartbeat.list.membership, lease: heartbeat.lease });
+
     // A guard without epochs treats every ack as a grant of the TTL with which its session was opened.
-    known.granted = known.terms.filter(|_| heartbeat.lease.is_some()).map(|terms| terms.grant(wall));
+    let has_epochs = heartbeat.lease.is_some();
+    known.granted = if has_epochs { known.terms.map(|terms| terms.grant(wall)) } else { None };
+
     // Until the session settles, the ack may reach a guard that was rolled back to such a version.
-    let first_ms = if R::UNSETTLED_COVERS_FIRST_TTL { known.ttl_ms.min(known.bound_ms()) } else { 0 };
-    known.cover::<R>(now, known.granted.map_or(known.ttl_ms, |terms| terms.grant_ms.max(first_ms)));
+    let first_ttl_ms = if R::UNSETTLED_COVERS_FIRST_TTL { known.ttl_ms.min(known.bound_ms()) } else { 0 };
+    let lease_ms = known.granted.map_or(known.ttl_ms, |terms| terms.grant_ms.max(first_ttl_ms));
+    known.cover::<R>(now, lease_ms);
+
     known.agent.hear(now, heartbeat.agent_present);
     // The agent's return removes the reason for a release. Otherwise a voter that the leader cannot reach would request the
     // release forever, and the agent's next restart would be mistaken for a permanent failure.
-    known.release &= !heartbeat.agent_present;
+    if heartbeat.agent_present {
+        known.release = false;
+    }
 }
 
 /// R9: a `Reopen` discards only the promises with a lower reopen count.
 fn reopen<R: Rules>(known: &mut Tracked, reopens: Reopens) {
     known.reopens = known.reopens.max(reopens);
-    known.promised = known.promised.filter(|promised| R::REOPEN_KEEPS_NEWER_PROMISES && *promised >= reopens);
+
+    let is_void = known.promised.is_some_and(|promised| promised < reopens);
+    if is_void || !R::REOPEN_KEEPS_NEWER_PROMISES {
+        known.promised = None;
+    }
 }

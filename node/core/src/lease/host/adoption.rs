@@ -13,7 +13,14 @@ use crate::lease::rules::Rules;
 
 /// The newest list that each voter sent along with its acks.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Offers(Vec<(NodeId, Arc<VoterList>)>);
+pub(super) struct Offers(Vec<Offer>);
+
+/// A list for which one voter vouches.
+#[derive(Clone, Debug)]
+struct Offer {
+    voter: NodeId,
+    list: Arc<VoterList>,
+}
 
 impl Offers {
     /// Records the list that `voter` vouches for, replacing its earlier offer unless that one is newer. Returns whether the
@@ -22,36 +29,37 @@ impl Offers {
         if list.version() <= held || !list.is_well_formed() {
             return false;
         }
-        match self.0.iter().position(|(node, _)| *node == voter) {
-            Some(at) if self.0[at].1.version() > list.version() || self.0[at].1 == *list => false,
-            Some(at) => {
-                self.0[at].1 = Arc::clone(list);
-                true
+
+        if let Some(earlier) = self.0.iter_mut().find(|offer| offer.voter == voter) {
+            if earlier.list.version() > list.version() || earlier.list == *list {
+                return false;
             }
-            None if self.0.len() < MAX_LISTED => {
-                self.0.push((voter, Arc::clone(list)));
-                true
-            }
-            None => false,
+            earlier.list = Arc::clone(list);
+            return true;
         }
+
+        if self.0.len() >= MAX_LISTED {
+            return false;
+        }
+        self.0.push(Offer { voter, list: Arc::clone(list) });
+        true
     }
 
     /// The newest list for which a majority of `held` vouches.
     pub(super) fn adoptable<R: Rules>(&self, held: &VoterList) -> Option<Arc<VoterList>> {
-        let vouched = |list: &Arc<VoterList>| {
-            let has_offered = |node| self.0.iter().any(|(voter, known)| *voter == node && known == list);
+        let has_majority = |list: &Arc<VoterList>| {
+            let has_offered = |voter| self.0.iter().any(|offer| offer.voter == voter && offer.list == *list);
             !R::LIST_NEEDS_MAJORITY || held.membership.is_majority(has_offered)
         };
-        let lists = self.0.iter().map(|(_, list)| list);
-        lists.filter(|list| vouched(list)).max_by_key(|list| list.version()).cloned()
+        self.lists().filter(|list| has_majority(list)).max_by_key(|list| list.version()).cloned()
     }
 
     /// Discards the offers that are not newer than `held`.
     pub(super) fn forget_older(&mut self, held: ListVersion) {
-        self.0.retain(|(_, list)| list.version() > held);
+        self.0.retain(|offer| offer.list.version() > held);
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &(NodeId, Arc<VoterList>)> {
-        self.0.iter()
+    pub(super) fn lists(&self) -> impl Iterator<Item = &Arc<VoterList>> {
+        self.0.iter().map(|offer| &offer.list)
     }
 }

@@ -15,25 +15,36 @@ const MARGIN_IN_HEARTBEATS: u64 = 2;
 
 impl<R: Rules> HostLease<R> {
     pub(super) fn on_ack(&mut self, now: HostInstant, ack: &Ack) -> HostEffect {
-        let mut effect = HostEffect { release: ack.release, ..HostEffect::default() };
         if self.sends.get(ack.seq).is_none() {
             // Ignore the ack: this session never sent that heartbeat, or sent it too long ago to renew the lease.
             return HostEffect::default();
         }
-        if let Some(list) = ack.list.as_ref().filter(|_| R::FOLLOWS_MEMBERSHIP) {
+        let mut effect = HostEffect { release: ack.release, ..HostEffect::default() };
+
+        if R::FOLLOWS_MEMBERSHIP
+            && let Some(list) = &ack.list
+        {
             self.on_list(ack, list, &mut effect);
         }
+
         if self.heard_of(ack.voter) {
-            effect.shortened = ack.terms.is_some_and(|terms| self.adopt_epoch(now, terms));
-            let membership = ack.list_version.membership;
-            let grant = ack.terms.map(|terms| (terms.epoch, terms.grant_ms));
-            self.votes.record(Vote { voter: ack.voter, membership, seq: ack.seq, grant });
+            if let Some(terms) = ack.terms {
+                effect.shortened = self.adopt_epoch(now, terms);
+            }
+            self.votes.record(Vote {
+                voter: ack.voter,
+                membership: ack.list_version.membership,
+                seq: ack.seq,
+                grant: ack.terms.map(|terms| (terms.epoch, terms.grant_ms)),
+            });
         }
-        if self.renew(now) {
+
+        let is_renewed = self.renew(now);
+        if is_renewed {
             self.base_seq = ack.seq;
-            effect.renewed = true;
         }
-        effect.renewed |= effect.shortened;
+        // The kernel timers must also follow a deadline that has moved to an earlier time.
+        effect.renewed = is_renewed || effect.shortened;
         effect
     }
 
@@ -47,15 +58,16 @@ impl<R: Rules> HostLease<R> {
         if !self.offers.record(held, ack.voter, list) {
             return;
         }
+
         if let Some(adopted) = self.offers.adoptable::<R>(&self.grant.list) {
             self.offers.forget_older(adopted.version());
             self.grant.list = Arc::unwrap_or_clone(adopted);
             effect.list_adopted = true;
         }
         effect.targets_changed = self.list_targets();
-        let list = &self.grant.list;
-        let offers = &self.offers;
-        self.votes.retain(|voter| is_named(list, offers, voter));
+
+        // The number of votes is bounded, so former voters must make room for new ones.
+        self.votes.retain(|voter| is_named(&self.grant.list, &self.offers, voter));
     }
 
     /// R15: adopts a newer epoch. One ack is enough, because it repeats a committed entry. Returns whether the deadline
@@ -64,15 +76,24 @@ impl<R: Rules> HostLease<R> {
         if terms.epoch <= self.held.map_or(Epoch(0), |held| held.epoch) {
             return false;
         }
+
         let was_confirmed = self.unconfirmed_epoch().is_none();
         self.held = Some(HeldEpoch::adopt(self.held, self.grant.ttl_ms, terms));
+
+        // Smaller values apply at once. Larger ones wait for `adopt_larger_timing`.
         self.grant.heartbeat_ms = self.grant.heartbeat_ms.min(terms.heartbeat_ms);
         self.grant.kill_budget_ms = self.grant.kill_budget_ms.min(terms.kill_budget_ms);
-        let before = self.deadline;
-        if R::NEW_EPOCH_SHORTENS_LEASE {
-            self.deadline = before.map(|deadline| deadline.earliest(now.plus_ms(terms.limit_ms.into())));
+
+        let previous_deadline = self.deadline;
+        if R::NEW_EPOCH_SHORTENS_LEASE
+            && let Some(deadline) = previous_deadline
+        {
+            let limit = now.plus_ms(terms.limit_ms.into());
+            self.deadline = Some(deadline.earliest(limit));
         }
-        let shortened = self.deadline != before;
+        let shortened = self.deadline != previous_deadline;
+
+        // If no timer can be armed beyond the new limit, the confirmation need not wait for the shims.
         if was_confirmed && !shortened {
             self.confirm_epoch(terms.epoch);
         }
@@ -82,37 +103,61 @@ impl<R: Rules> HostLease<R> {
     /// R3, R15: extends the deadline to the latest time that a majority of the membership held covers, each voter up to the
     /// send time of its newest acked heartbeat plus its grant. Returns whether the deadline moved.
     pub(super) fn renew(&mut self, now: HostInstant) -> bool {
-        let membership = &self.grant.list.membership;
-        let covers = |vote: &Vote| {
-            let (epoch, grant_ms) = vote.grant.unwrap_or((Epoch(0), self.grant.ttl_ms));
-            let worth_ms = self.held.map_or(self.grant.ttl_ms, |held| held.worth_ms::<R>(epoch, grant_ms));
-            Some(R::lease_base(self.sends.get(vote.seq)?, now).plus_ms(worth_ms.into()))
-        };
-        let until = if R::LEASE_NEEDS_MAJORITY {
-            let counts = |vote: &Vote| !R::FOLLOWS_MEMBERSHIP || vote.membership == membership.id;
-            self.votes.majority_covers(membership, |vote| covers(vote).filter(|_| counts(vote)))
-        } else {
-            self.votes.iter().filter_map(|vote| covers(&vote)).reduce(HostInstant::latest)
-        };
+        let Some(until) = self.covered_until(now) else { return false };
+
         // Acks that were delayed by nearly a TTL grant a lease whose kill time has already passed.
-        let Some(until) = until.filter(|until| !reached(now, self.kill_at_of(*until))) else { return false };
+        if reached(now, self.kill_at_of(until)) {
+            return false;
+        }
+
         let deadline = self.deadline.map_or(until, |known| known.latest(until));
-        let moved = self.deadline.replace(deadline) != Some(deadline);
+        let moved = self.deadline != Some(deadline);
+        self.deadline = Some(deadline);
         self.phase = Phase::Active;
-        self.adopt_larger_timing(now, deadline) || moved
+
+        let timing_changed = self.adopt_larger_timing(now, deadline);
+        moved || timing_changed
+    }
+
+    /// R3: the latest time that a majority covers with acks that name the adopted membership.
+    fn covered_until(&self, now: HostInstant) -> Option<HostInstant> {
+        if !R::LEASE_NEEDS_MAJORITY {
+            let ends = self.votes.iter().filter_map(|vote| self.end_of_grant(&vote, now));
+            return ends.reduce(HostInstant::latest);
+        }
+
+        let membership = &self.grant.list.membership;
+        self.votes.majority_covers(membership, |vote| {
+            if R::FOLLOWS_MEMBERSHIP && vote.membership != membership.id {
+                return None;
+            }
+            self.end_of_grant(vote, now)
+        })
+    }
+
+    /// The time up to which one vote covers the lease; `None` if the send time of its heartbeat is no longer known.
+    fn end_of_grant(&self, vote: &Vote, now: HostInstant) -> Option<HostInstant> {
+        let sent = self.sends.get(vote.seq)?;
+        let (epoch, grant_ms) = vote.grant.unwrap_or((Epoch(0), self.grant.ttl_ms));
+        let worth_ms = self.held.map_or(self.grant.ttl_ms, |held| held.worth_ms::<R>(epoch, grant_ms));
+        Some(R::lease_base(sent, now).plus_ms(worth_ms.into()))
     }
 
     /// R15: a larger kill budget moves the kill to an earlier time, so it waits for a lease that has room for it. Returns
     /// whether the timing changed.
     fn adopt_larger_timing(&mut self, now: HostInstant, deadline: HostInstant) -> bool {
         let Some(HeldEpoch { heartbeat_ms, kill_budget_ms, .. }) = self.held else { return false };
-        let room_ms = u64::from(kill_budget_ms) + MARGIN_IN_HEARTBEATS * u64::from(heartbeat_ms);
-        let differs = (heartbeat_ms, kill_budget_ms) != (self.grant.heartbeat_ms, self.grant.kill_budget_ms);
-        let adopts = differs && !reached(now.plus_ms(room_ms), deadline);
-        if adopts {
-            self.grant.heartbeat_ms = heartbeat_ms;
-            self.grant.kill_budget_ms = kill_budget_ms;
+        if heartbeat_ms == self.grant.heartbeat_ms && kill_budget_ms == self.grant.kill_budget_ms {
+            return false;
         }
-        adopts
+
+        let room_ms = u64::from(kill_budget_ms) + MARGIN_IN_HEARTBEATS * u64::from(heartbeat_ms);
+        if reached(now.plus_ms(room_ms), deadline) {
+            return false;
+        }
+
+        self.grant.heartbeat_ms = heartbeat_ms;
+        self.grant.kill_budget_ms = kill_budget_ms;
+        true
     }
 }

@@ -59,6 +59,7 @@ impl<R: Rules> HostLease<R> {
         if !matches!(self.phase(now), Phase::Active | Phase::Suspended) {
             return false;
         }
+
         let suspension = self.suspension.get_or_insert(Suspension { until, answered: Vec::new() });
         suspension.until = suspension.until.latest(until);
         true
@@ -82,11 +83,12 @@ impl<R: Rules> HostLease<R> {
 
     /// Returns the probe to send to every target, or `None` outside a suspension.
     pub fn probe(&mut self, now: HostInstant) -> Option<Probe> {
-        (self.phase(now) == Phase::Suspended).then(|| Probe {
-            tenure: self.grant.tenure,
-            seq: self.sends.record(now),
-            list: self.grant.list.version(),
-        })
+        if self.phase(now) != Phase::Suspended {
+            return None;
+        }
+
+        let seq = self.sends.record(now);
+        Some(Probe { tenure: self.grant.tenure, seq, list: self.grant.list.version() })
     }
 
     pub(super) fn phase_without_lease(&self, now: HostInstant) -> Phase {
@@ -97,10 +99,8 @@ impl<R: Rules> HostLease<R> {
     /// Heartbeats keep the session open, so they need evidence that their acks will arrive. A guard that can send but not
     /// receive would otherwise prevent the failover of its frozen tasks.
     pub(super) fn is_majority_reachable(&self) -> bool {
-        let membership = &self.grant.list.membership;
-        self.suspension
-            .as_ref()
-            .is_some_and(|it| membership.is_majority(|voter| it.answered.contains(&voter)))
+        let Some(suspension) = &self.suspension else { return false };
+        self.grant.list.membership.is_majority(|voter| suspension.answered.contains(&voter))
     }
 
     pub(super) fn forget_probe_replies(&mut self) {
@@ -111,9 +111,10 @@ impl<R: Rules> HostLease<R> {
 
     pub(super) fn on_probe_reply(&mut self, now: HostInstant, reply: &ProbeReply) -> HostEffect {
         let membership = &self.grant.list.membership;
+
         // An ack that takes as long as this reply must still allow a resume.
-        let longest = self.usable_lease().saturating_sub(self.suspension_lead() + self.period());
-        let is_prompt = self.sends.get(reply.seq).is_some_and(|sent| now.longest_since(sent) < longest);
+        let max_delay = self.usable_lease().saturating_sub(self.suspension_lead() + self.period());
+        let is_prompt = self.sends.get(reply.seq).is_some_and(|sent| now.longest_since(sent) < max_delay);
         if let Some(suspension) = &mut self.suspension
             && is_prompt
             && membership.contains(reply.voter)
@@ -121,9 +122,12 @@ impl<R: Rules> HostLease<R> {
         {
             suspension.answered.push(reply.voter);
         }
+
         if R::PROBE_RENEWS_NOTHING {
             return HostEffect::default();
         }
+
+        // Only a mutant counts the reply as an ack.
         self.votes.record(Vote {
             voter: reply.voter,
             membership: membership.id,

@@ -30,13 +30,12 @@ impl Votes {
     /// Records an ack. It is ignored if it names an older membership than the voter's last ack, or the same membership and no
     /// newer heartbeat.
     pub(super) fn record(&mut self, vote: Vote) {
-        match self.0.iter().position(|known| known.voter == vote.voter) {
-            Some(at) if (self.0[at].membership, self.0[at].seq) < (vote.membership, vote.seq) => {
-                self.0[at] = vote;
+        if let Some(known) = self.0.iter_mut().find(|known| known.voter == vote.voter) {
+            if (known.membership, known.seq) < (vote.membership, vote.seq) {
+                *known = vote;
             }
-            Some(_) => {}
-            None if self.0.len() < MAX_LISTED => self.0.push(vote),
-            None => {}
+        } else if self.0.len() < MAX_LISTED {
+            self.0.push(vote);
         }
     }
 
@@ -53,7 +52,9 @@ impl Votes {
         covers: impl Fn(&Vote) -> Option<HostInstant>,
     ) -> Option<HostInstant> {
         let mut covered: Option<HostInstant> = None;
+
         for voters in &membership.configs {
+            // An array, because recording an ack must not allocate.
             let mut ends = [HostInstant::default(); MAX_VOTERS];
             let mut found = 0;
             let votes = self.0.iter().filter(|vote| voters.contains(&vote.voter));
@@ -61,9 +62,15 @@ impl Votes {
                 *slot = end;
                 found += 1;
             }
-            ends[..found].sort_unstable_by_key(|end| std::cmp::Reverse(end.boottime_ns));
-            let majority = ends[..found].get(..majority_of(voters.len()))?;
-            covered = majority.iter().copied().chain(covered).reduce(HostInstant::earliest);
+
+            let ends = &mut ends[..found];
+            ends.sort_unstable_by_key(|end| std::cmp::Reverse(end.boottime_ns));
+            let latest_majority = ends.get(..majority_of(voters.len()))?;
+
+            // The two clocks may order the ends differently, so the earliest is taken on each clock.
+            for &end in latest_majority {
+                covered = Some(covered.map_or(end, |so_far| so_far.earliest(end)));
+            }
         }
         covered
     }

@@ -100,16 +100,20 @@ impl Tracked {
     /// R6, R9: treats the session as just acked, with the longest lease that any voter may have granted.
     pub(super) fn reset<R: Rules>(&mut self, now: HostInstant) {
         self.last_ack = now;
+
         let limit_ms = self.terms.map_or(self.ttl_ms, |terms| terms.limit_ms());
-        self.cover::<R>(now, if R::RESET_WAITS_FOR_BOUND { self.bound_ms() } else { limit_ms });
+        let lease_ms = if R::RESET_WAITS_FOR_BOUND { self.bound_ms() } else { limit_ms };
+        self.cover::<R>(now, lease_ms);
     }
 
     /// Stores newly applied terms. A lower bound shortens the wait (R15).
     pub(super) fn set_terms<R: Rules>(&mut self, now: HostInstant, terms: Option<Terms>) {
         let before_ms = self.bound_ms();
         self.terms = terms;
+
         if self.bound_ms() < before_ms {
-            self.not_before = self.not_before.earliest(now.plus_ms(R::closing_age_ms(self.bound_ms())));
+            let latest_needed = now.plus_ms(R::closing_age_ms(self.bound_ms()));
+            self.not_before = self.not_before.earliest(latest_needed);
         }
     }
 
@@ -131,14 +135,15 @@ impl Tracked {
             boottime_ns: at.boottime_ns.saturating_add(boot_gap),
             raw_ns: at.raw_ns.saturating_add(raw_gap),
         };
-        let longest = now.plus_ms(R::closing_age_ms(self.bound_ms().max(self.ttl_ms)));
-        self.not_before = shifted(self.not_before).earliest(longest);
-        let absent = match &mut self.agent {
-            AgentSeen::Absent { since, heard } => [Some(since), Some(heard)],
-            AgentSeen::Nothing | AgentSeen::Present => [None, None],
-        };
-        for at in [Some(&mut self.last_ack)].into_iter().chain(absent).flatten() {
-            *at = shifted(*at).earliest(now);
+
+        // The wait never has to be longer than that for the longest lease, granted now.
+        let latest_needed = now.plus_ms(R::closing_age_ms(self.bound_ms().max(self.ttl_ms)));
+        self.not_before = shifted(self.not_before).earliest(latest_needed);
+
+        self.last_ack = shifted(self.last_ack).earliest(now);
+        if let AgentSeen::Absent { since, heard } = &mut self.agent {
+            *since = shifted(*since).earliest(now);
+            *heard = shifted(*heard).earliest(now);
         }
     }
 }

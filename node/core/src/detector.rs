@@ -23,7 +23,7 @@ use std::time::Duration;
 
 pub use self::deferral::Deferral;
 use self::outage::Arrival;
-use self::watched::{Reported, Watched, plus, reached};
+use self::watched::{NewestGuard, Reported, Watched, plus, reached};
 use crate::id::{BootId, NodeId, Reopens, SessionId};
 use crate::lease::close::CloseSession;
 use crate::lease::membership::Membership;
@@ -149,12 +149,15 @@ impl Detector {
 
     /// Starts watching a session that was just opened or was open when the leadership began, or updates its terms.
     pub fn session_opened(&mut self, open: OpenSession) {
-        self.sessions.entry(open.session).or_insert_with(|| Watched::new(open)).open.terms = open.terms;
+        let watched = self.sessions.entry(open.session).or_insert_with(|| Watched::new(open));
+        watched.open.terms = open.terms;
     }
 
     /// Records a reopen, which voids the promises with a lower reopen count (R9).
     pub fn session_reopened(&mut self, session: SessionId, reopens: Reopens) {
-        if let Some(watched) = self.sessions.get_mut(&session).filter(|known| known.open.reopens != reopens) {
+        if let Some(watched) = self.sessions.get_mut(&session)
+            && watched.open.reopens != reopens
+        {
             watched.open.reopens = reopens;
             watched.void_promises();
         }
@@ -186,27 +189,40 @@ impl Detector {
         if self.shows_blackout(reports) {
             self.blackout_at = Some(now);
         }
+
         for report in &reports.sessions {
-            if let Some(watched) = self.sessions.get_mut(&report.session) {
-                if watched.guard.is_none_or(|(seq, _)| seq < report.seq) {
-                    watched.guard = report.guard.map(|guard| (report.seq, guard)).or(watched.guard);
-                }
-                let reported = Reported {
-                    age: report.age,
-                    raw_age: report.raw_age.unwrap_or(report.age),
-                    closing_age: report.wait.map_or_else(|| watched.closing_age(), |wait| report.age + wait),
-                    promised: report.promised,
-                    agent: (report.seq, report.agent),
-                    has_heard: report.agent != AgentHeard::Nothing,
-                    at: now,
-                };
-                let had_quorum = watched.has_quorum(&self.membership, now, arrival.heard_within);
-                watched.report(reports.voter, reported);
-                if self.waits_after_outage {
-                    watched.note_outage(&self.membership, arrival, had_quorum);
-                }
-                watched.note_age(&self.membership, self.polled_at, self.blackout_at, now);
+            let Some(watched) = self.sessions.get_mut(&report.session) else { continue };
+
+            if let Some(guard) = report.guard
+                && watched.guard.is_none_or(|known| known.seq < report.seq)
+            {
+                watched.guard = Some(NewestGuard { seq: report.seq, report: guard });
             }
+
+            let closing_age = match report.wait {
+                Some(wait) => report.age + wait,
+                // An older voter reports no wait, and promises at the age W.
+                None => watched.closing_age(),
+            };
+            let reported = Reported {
+                age: report.age,
+                raw_age: report.raw_age.unwrap_or(report.age),
+                closing_age,
+                promised: report.promised,
+                agent: report.agent,
+                seq: report.seq,
+                has_heard: report.agent != AgentHeard::Nothing,
+                at: now,
+            };
+
+            // R29: the wait starts with the report that restores the quorum.
+            let had_quorum = watched.has_quorum(&self.membership, now, arrival.heard_within);
+            watched.report(reports.voter, reported);
+            if self.waits_after_outage {
+                watched.note_outage(&self.membership, arrival, had_quorum);
+            }
+
+            watched.note_age(&self.membership, self.polled_at, self.blackout_at, now);
         }
     }
 
@@ -221,25 +237,28 @@ impl Detector {
     /// Records a voter's refusal to promise. Only `TooYoung` has an effect: it updates the age and schedules a retry.
     pub fn on_refusal(&mut self, now: HostInstant, voter: NodeId, session: SessionId, refusal: Refusal) {
         let Some(watched) = self.sessions.get_mut(&session) else { return };
-        if let Refusal::TooYoung { wait } = refusal {
+        let Refusal::TooYoung { wait } = refusal else { return };
+
+        let age = match watched.closing_age().checked_sub(wait) {
+            Some(age) => age,
             // A wait above W is that of a longer grant, and says nothing about the age.
-            let age =
-                watched.closing_age().checked_sub(wait).or(watched.age_at(voter, now)).unwrap_or_default();
-            let agent = (0, AgentHeard::Nothing);
-            let has_heard = watched.report_of(voter).is_some_and(|report| report.has_heard);
-            let report = Reported {
-                age,
-                raw_age: age,
-                closing_age: age + wait,
-                promised: None,
-                agent,
-                has_heard,
-                at: now,
-            };
-            watched.report(voter, report);
-            // The wait shrinks if the session settles or a pause ends, which the next age report shows.
-            watched.ask_again_at.insert(voter, plus(now, wait.min(watched.closing_age())));
-        }
+            None => watched.age_at(voter, now).unwrap_or_default(),
+        };
+        let report = Reported {
+            age,
+            raw_age: age,
+            closing_age: age + wait,
+            promised: None,
+            agent: AgentHeard::Nothing,
+            seq: 0,
+            has_heard: watched.report_of(voter).is_some_and(|report| report.has_heard),
+            at: now,
+        };
+        watched.report(voter, report);
+
+        // The wait shrinks if the session settles or a pause ends, which the next age report shows.
+        let retry_in = wait.min(watched.closing_age());
+        watched.ask_again_at.insert(voter, plus(now, retry_in));
     }
 
     // ---- decisions ------------------------------------------------------------------------------------------
@@ -251,9 +270,12 @@ impl Detector {
             self.polled_at = Some(now);
             requests.push(Request::AskAges { voters: self.membership.voters().into_iter().collect() });
         }
+
         let pace = Pace { promise_retry: self.promise_retry(), heard_within: self.heard_within() };
         for watched in self.sessions.values_mut() {
-            requests.extend(decide(watched, &self.membership, &self.boots, now, pace));
+            if let Some(request) = decide(watched, &self.membership, &self.boots, now, pace) {
+                requests.push(request);
+            }
         }
         requests
     }
@@ -261,16 +283,26 @@ impl Detector {
     /// How long until [`Detector::poll`] may have something to do without further input.
     #[must_use]
     pub fn next_wakeup(&self, now: HostInstant) -> Duration {
-        let expiries = self.sessions.values().filter_map(|watched| {
-            let expires_in = watched.majority_expires_in(&self.membership, now)?;
-            // After expiry, the next action is to repeat the promise request.
-            Some(if expires_in.is_zero() { self.promise_retry() } else { expires_in })
-        });
-        let waits = self.sessions.values().flat_map(|watched| {
-            watched.ask_again_at.values().filter(|at| !reached(now, **at)).map(|at| at.shortest_since(now))
-        });
-        let outages = self.sessions.values().filter_map(|watched| watched.outage.wait(now));
-        expiries.chain(waits).chain(outages).fold(self.poll_due_in(now), Duration::min)
+        let mut wakeup = self.poll_due_in(now);
+
+        for watched in self.sessions.values() {
+            if let Some(expires_in) = watched.majority_expires_in(&self.membership, now) {
+                // After expiry, the next action is to repeat the promise request.
+                let due_in = if expires_in.is_zero() { self.promise_retry() } else { expires_in };
+                wakeup = wakeup.min(due_in);
+            }
+
+            for &ask_at in watched.ask_again_at.values() {
+                if !reached(now, ask_at) {
+                    wakeup = wakeup.min(ask_at.shortest_since(now));
+                }
+            }
+
+            if let Some(outage_wait) = watched.outage.wait(now) {
+                wakeup = wakeup.min(outage_wait);
+            }
+        }
+        wakeup
     }
 
     // ---- queries for status output and the controller -----------------------------------------------------
@@ -280,16 +312,18 @@ impl Detector {
     pub fn health(&self, now: HostInstant, session: SessionId) -> Option<SessionHealth> {
         let watched = self.sessions.get(&session)?;
         let lease_age = watched.lease_age(&self.membership, now);
-        let left =
+        let highest_age = lease_age.max(watched.oldest_since(now));
+        let headroom_at =
             |age: Option<Duration>| age.map_or(Duration::ZERO, |age| watched.ttl().saturating_sub(age));
+
         Some(SessionHealth {
             node: watched.open.node,
             lease_age,
-            headroom: left(lease_age),
-            least: left(lease_age.max(watched.oldest_since(now))),
+            headroom: headroom_at(lease_age),
+            least: headroom_at(highest_age),
             overdue: lease_age.is_some_and(|age| age >= watched.overdue_age()),
             agent: watched.agent(now),
-            guard: watched.guard.map(|(_, guard)| guard),
+            guard: watched.guard.map(|guard| guard.report),
         })
     }
 
@@ -341,8 +375,8 @@ impl Detector {
     /// Whether the guard of every open session is known to have adopted the applied membership (R14).
     #[must_use]
     pub fn guards_adopted_membership(&self) -> bool {
-        let adopted = |(_, guard): (u64, GuardReport)| guard.membership >= self.membership.id;
-        self.sessions.values().all(|watched| watched.guard.is_some_and(adopted))
+        let has_adopted = |guard: NewestGuard| guard.report.membership >= self.membership.id;
+        self.sessions.values().all(|watched| watched.guard.is_some_and(has_adopted))
     }
 
     /// Whether the reporting voter hears no majority of the voters' guards.
@@ -350,10 +384,10 @@ impl Detector {
         let limit = self.promise_retry() * SILENT_INTERVALS;
         let node_of =
             |report: &AgeReport| self.sessions.get(&report.session).map(|watched| watched.open.node);
-        let is_receiving = |voter| {
+        let hears_guard_of = |voter| {
             reports.sessions.iter().any(|report| report.age < limit && node_of(report) == Some(voter))
         };
-        !self.membership.is_majority(is_receiving)
+        !self.membership.is_majority(hears_guard_of)
     }
 
     /// Whether several hosts, and at least half of all, are silent for the reporting voter.
@@ -369,7 +403,8 @@ impl Detector {
 
     fn poll_due_in(&self, now: HostInstant) -> Duration {
         let Some(polled) = self.polled_at else { return Duration::ZERO };
-        self.poll_every().saturating_sub(now.longest_since(polled)).max(self.all_fresh_for(now))
+        let rest_of_interval = self.poll_every().saturating_sub(now.longest_since(polled));
+        rest_of_interval.max(self.all_fresh_for(now))
     }
 
     /// Whether `poll_due_in` is zero. This runs after every input, so the cheap check comes first.
@@ -378,9 +413,10 @@ impl Detector {
         if now.longest_since(polled) < self.poll_every() {
             return false;
         }
-        let fresh =
+
+        let is_fresh =
             |watched: &Watched| watched.majority_within(&self.membership, now, watched.ttl() / FRESH_DIVISOR);
-        self.sessions.is_empty() || !self.sessions.values().all(fresh)
+        self.sessions.is_empty() || !self.sessions.values().all(is_fresh)
     }
 
     fn poll_every(&self) -> Duration {
@@ -423,22 +459,39 @@ fn decide(
     if watched.is_quiet(now) {
         return None;
     }
+
     // A promise from an earlier boot of the voter is void (R7), so the voter is asked again.
     watched.promises.retain(|voter, boot| boots.get(voter) == Some(boot));
+
     let OpenSession { session, reopens, .. } = watched.open;
     let may_propose = watched.proposed_at.is_none_or(|at| now.longest_since(at) >= PROPOSE_AGAIN);
+
     if membership.is_majority(|voter| watched.promises.contains_key(&voter)) {
-        watched.proposed_at = if may_propose { Some(now) } else { watched.proposed_at };
-        let promises = watched.promises.iter().filter(|(voter, _)| membership.contains(**voter));
-        let promises = promises.map(|(voter, boot)| (*voter, *boot)).collect();
-        let close = CloseSession { session, membership: membership.id, reopens, promises };
-        return may_propose.then_some(Request::Close(close));
+        if !may_propose {
+            return None;
+        }
+        watched.proposed_at = Some(now);
+
+        // R7 refuses a close that includes the promise of a node without a vote.
+        let of_voters = watched.promises.iter().filter(|(voter, _)| membership.contains(**voter));
+        let promises = of_voters.map(|(voter, boot)| (*voter, *boot)).collect();
+        return Some(Request::Close(CloseSession { session, membership: membership.id, reopens, promises }));
     }
+
     if watched.wants_reopening(membership, now) {
-        watched.proposed_at = if may_propose { Some(now) } else { watched.proposed_at };
-        return may_propose.then(|| Request::Reopen { session, to: Reopens(reopens.0 + 1) });
+        if !may_propose {
+            return None;
+        }
+        watched.proposed_at = Some(now);
+        return Some(Request::Reopen { session, to: Reopens(reopens.0 + 1) });
     }
-    if !watched.majority_expired(membership, now, pace.heard_within) || watched.outage.wait(now).is_some() {
+
+    if !watched.majority_expired(membership, now, pace.heard_within) {
+        return None;
+    }
+
+    // R29: the session has expired, but its host may still reconnect or resume its tasks.
+    if watched.outage.wait(now).is_some() {
         return None;
     }
     if watched.defers_close(membership, now, pace.heard_within) {
@@ -446,10 +499,14 @@ fn decide(
         watched.outage.is_outlasted = true;
         return None;
     }
+
     let voters = watched.voters_to_ask(membership, now);
+    if voters.is_empty() {
+        return None;
+    }
     for voter in &voters {
         watched.ask_again_at.insert(*voter, plus(now, pace.promise_retry));
     }
     let request = CloseRequest { session, membership: membership.id, reopens };
-    (!voters.is_empty()).then_some(Request::AskPromise { voters, request })
+    Some(Request::AskPromise { voters, request })
 }

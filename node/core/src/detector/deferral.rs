@@ -30,20 +30,24 @@ impl Watched {
         if suspend_for.is_zero() || membership.is_majority(|voter| self.has_promised(voter)) {
             return false;
         }
+
         // Voters that have restarted indicate a power failure, which leaves no suspended task.
         let may_resume =
             |report: &Reported| report.has_heard && report.age_at(now) < self.ttl() + suspend_for;
         if is_irreplaceable {
             return self.reports.iter().any(|(_, report)| may_resume(report));
         }
-        let Some((ended, election)) = self.outage.ended else { return false };
+
+        // Other hosts could take over, so the host is awaited only after an outage, and for as long as that lasted.
+        let Some(end) = self.outage.ended else { return false };
         // A slewed clock, of a voter or of the leader, would shorten the wait by up to half.
-        let waited = now.raw_since(ended);
+        let waited = now.raw_since(end.at);
         let saw_longer_outage = |report: &Reported| {
-            let length = (report.raw_age + now.raw_since(report.at)).saturating_sub(waited + election);
+            let silence = report.raw_age + now.raw_since(report.at);
+            let outage_length = silence.saturating_sub(waited + end.election);
             may_resume(report)
-                && now.longest_since(report.at) <= heard_within
-                && waited < length.min(MAX_OUTAGE_WAIT)
+                && report.is_recent(now, heard_within)
+                && waited < outage_length.min(MAX_OUTAGE_WAIT)
         };
         membership.is_majority(|voter| self.report_of(voter).is_some_and(saw_longer_outage))
     }

@@ -25,16 +25,25 @@ pub(super) struct Outage {
     is_suspected: bool,
     /// The end of the wait. It stays set until a majority hears the session again.
     wait_until: Option<HostInstant>,
-    /// The start of that wait, and the part of the session's silence until then that an election explains.
-    pub(super) ended: Option<(HostInstant, Duration)>,
+    /// The start of that wait.
+    pub(super) ended: Option<OutageEnd>,
     /// The session was left open beyond the latest wait.
     pub(super) is_outlasted: bool,
+}
+
+/// The moment at which the leader gained its quorum after an outage.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OutageEnd {
+    pub(super) at: HostInstant,
+    /// The part of the session's silence until then that an election explains.
+    pub(super) election: Duration,
 }
 
 impl Outage {
     /// Returns the rest of the wait, if there is one.
     pub(super) fn wait(&self, now: HostInstant) -> Option<Duration> {
-        self.wait_until.filter(|until| !reached(now, *until)).map(|until| until.shortest_since(now))
+        let until = self.wait_until?;
+        if reached(now, until) { None } else { Some(until.shortest_since(now)) }
     }
 
     /// Whether the session has been silent since an outage.
@@ -57,26 +66,41 @@ impl Watched {
     /// Examines the report that was just stored, and starts or forgets the wait.
     pub(super) fn note_outage(&mut self, membership: &Membership, arrival: Arrival, had_quorum: bool) {
         let Arrival { at: now, heard_within, is_cut_off } = arrival;
-        let is_new = self.outage.first_quorum.is_none();
+        let is_new_leader = self.outage.first_quorum.is_none();
+
         if !self.has_quorum(membership, now, heard_within) {
-            self.outage.is_suspected |= if is_new { self.any_expired(now) } else { is_cut_off };
+            let indicates_outage = if is_new_leader { self.any_expired(now) } else { is_cut_off };
+            if indicates_outage {
+                self.outage.is_suspected = true;
+            }
             return;
         }
+
         let was_suspected = std::mem::take(&mut self.outage.is_suspected);
-        let first = *self.outage.first_quorum.get_or_insert(now);
-        let elapsed = now.longest_since(first);
-        if !is_new && !had_quorum && (was_suspected || is_cut_off) {
+        let first_quorum = *self.outage.first_quorum.get_or_insert(now);
+
+        let has_regained_quorum = !is_new_leader && !had_quorum;
+        if has_regained_quorum && (was_suspected || is_cut_off) {
             self.wait_from(membership, now, Duration::ZERO);
-        } else if self.outage.wait_until.is_some() {
-            if self.majority_within(membership, now, self.overdue_age()) {
+            return;
+        }
+
+        if self.outage.wait_until.is_some() {
+            let is_heard_again = self.majority_within(membership, now, self.overdue_age());
+            if is_heard_again {
                 self.outage.wait_until = None;
                 self.outage.ended = None;
             }
-        } else if elapsed < self.closing_age()
+            return;
+        }
+
+        // A new leader waits if the session had been expired for W / 2 at its first quorum. Later reports count too, because
+        // that quorum may include a voter that has reset its ages (R6).
+        let elapsed = now.longest_since(first_quorum);
+        if elapsed < self.closing_age()
             && self.majority_expired_for(membership, now, elapsed + self.closing_age() / 2)
         {
-            // Later reports count too, because the first quorum may include a voter that has reset its ages (R6).
-            self.wait_from(membership, first, self.closing_age());
+            self.wait_from(membership, first_quorum, self.closing_age());
         }
     }
 
@@ -84,7 +108,7 @@ impl Watched {
         // A session that a majority has promised to close cannot resume.
         if !membership.is_majority(|voter| self.has_promised(voter)) {
             self.outage.wait_until = Some(plus(start, self.closing_age()));
-            self.outage.ended = Some((start, election));
+            self.outage.ended = Some(OutageEnd { at: start, election });
             self.outage.is_outlasted = false;
         }
     }

@@ -20,8 +20,10 @@ pub(super) struct Reported {
     /// The age at which the voter may promise: W, or more under a longer grant (R15).
     pub(super) closing_age: Duration,
     pub(super) promised: Option<Reopens>,
-    /// The agent's presence, with the sequence number of the heartbeat that reported it.
-    pub(super) agent: (u64, AgentHeard),
+    /// The agent's presence.
+    pub(super) agent: AgentHeard,
+    /// The sequence number of the heartbeat that reported `agent`.
+    pub(super) seq: u64,
     /// The voter has received a heartbeat since it started.
     pub(super) has_heard: bool,
     /// When the leader received it.
@@ -33,9 +35,29 @@ impl Reported {
         self.age + now.longest_since(self.at)
     }
 
+    /// Whether the leader has received it within `heard_within`.
+    pub(super) fn is_recent(&self, now: HostInstant, heard_within: Duration) -> bool {
+        now.longest_since(self.at) <= heard_within
+    }
+
     fn is_expired(&self, now: HostInstant) -> bool {
         self.age_at(now) >= self.closing_age
     }
+}
+
+/// The guard's state according to the newest heartbeat that any voter reported.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NewestGuard {
+    /// The sequence number of that heartbeat.
+    pub(super) seq: u64,
+    pub(super) report: GuardReport,
+}
+
+/// A lease age, and when it was observed.
+#[derive(Clone, Copy, Debug)]
+struct ObservedAge {
+    age: Duration,
+    at: HostInstant,
 }
 
 /// One open session.
@@ -50,14 +72,13 @@ pub(super) struct Watched {
     pub(super) ask_again_at: BTreeMap<NodeId, HostInstant>,
     /// When a close or a reopen was last requested.
     pub(super) proposed_at: Option<HostInstant>,
-    /// The guard's state according to the newest heartbeat that any voter reported, with its sequence number.
-    pub(super) guard: Option<(u64, GuardReport)>,
+    pub(super) guard: Option<NewestGuard>,
     pub(super) outage: Outage,
     pub(super) deferral: Deferral,
     /// See [`super::Detector::is_deferred`].
     pub(super) is_deferred: bool,
-    /// The highest recent lease age, and when it was observed.
-    oldest: Option<(Duration, HostInstant)>,
+    /// The highest recent lease age.
+    oldest: Option<ObservedAge>,
 }
 
 impl Watched {
@@ -94,8 +115,11 @@ impl Watched {
 
     /// The TTL outside a pause. A guard without epochs keeps the TTL with which its session was opened.
     fn ttl_ms(&self) -> u32 {
-        let has_epochs = self.guard.is_none_or(|(_, guard)| guard.lease.is_some());
-        self.open.terms.filter(|_| has_epochs).map_or(self.open.ttl_ms, |terms| terms.timing.ttl_ms)
+        let has_epochs = self.guard.is_none_or(|guard| guard.report.lease.is_some());
+        match self.open.terms {
+            Some(terms) if has_epochs => terms.timing.ttl_ms,
+            Some(_) | None => self.open.ttl_ms,
+        }
     }
 
     /// The lease age at which the session becomes overdue.
@@ -128,26 +152,35 @@ impl Watched {
         blackout_at: Option<HostInstant>,
         now: HostInstant,
     ) {
-        let answered = |voter| {
+        // Under a longer lease, a gap in the heartbeats says nothing about the configured TTL.
+        if self.open.terms.is_some_and(|terms| terms.may_exceed_ttl()) {
+            return;
+        }
+        let Some(age) = self.lease_age(membership, now) else { return };
+
+        let is_in_gap = |at: HostInstant| age > now.longest_since(at);
+        // A leader that was elected after a blackout has not seen it.
+        let has_expired_before = age >= self.ttl() && self.outage.first_quorum.is_some_and(is_in_gap);
+        if blackout_at.is_some_and(is_in_gap) || has_expired_before {
+            if self.oldest.is_some_and(|oldest| is_in_gap(oldest.at)) {
+                self.oldest = None;
+            }
+            return;
+        }
+
+        let is_highest = self.oldest_since(now).is_none_or(|oldest| age > oldest);
+        let has_answered = |voter| {
             self.report_of(voter).is_some_and(|report| asked.is_none_or(|asked| reached(report.at, asked)))
         };
-        // Under a longer lease, a gap in the heartbeats says nothing about the configured TTL.
-        let age = self
-            .lease_age(membership, now)
-            .filter(|_| !self.open.terms.is_some_and(|terms| terms.may_exceed_ttl()));
-        let is_in_gap = |at: HostInstant| age > Some(now.longest_since(at));
-        // A leader that was elected after a blackout has not seen it.
-        let has_expired_before = age >= Some(self.ttl()) && self.outage.first_quorum.is_some_and(is_in_gap);
-        if blackout_at.is_some_and(is_in_gap) || has_expired_before {
-            self.oldest.take_if(|(_, at)| is_in_gap(*at));
-        } else if age > self.oldest_since(now) && membership.is_majority(answered) {
-            self.oldest = age.map(|age| (age, now));
+        if is_highest && membership.is_majority(has_answered) {
+            self.oldest = Some(ObservedAge { age, at: now });
         }
     }
 
     /// Returns the highest lease age that is still remembered.
     pub(super) fn oldest_since(&self, now: HostInstant) -> Option<Duration> {
-        self.oldest.filter(|(_, at)| now.longest_since(*at) < OLDEST_KEPT).map(|(age, _)| age)
+        let oldest = self.oldest?;
+        (now.longest_since(oldest.at) < OLDEST_KEPT).then_some(oldest.age)
     }
 
     pub(super) fn report_of(&self, voter: NodeId) -> Option<&Reported> {
@@ -171,10 +204,8 @@ impl Watched {
         now: HostInstant,
         heard_within: Duration,
     ) -> bool {
-        let expired = |report: &Reported| report.is_expired(now);
-        let heard = |report: &Reported| now.longest_since(report.at) <= heard_within;
-        membership
-            .is_majority(|voter| self.report_of(voter).is_some_and(|report| expired(report) && heard(report)))
+        let counts = |report: &Reported| report.is_expired(now) && report.is_recent(now, heard_within);
+        membership.is_majority(|voter| self.report_of(voter).is_some_and(counts))
     }
 
     /// Whether a majority (of both voter sets, if joint) has reported within `heard_within`.
@@ -184,8 +215,8 @@ impl Watched {
         now: HostInstant,
         heard_within: Duration,
     ) -> bool {
-        let heard = |report: &Reported| now.longest_since(report.at) <= heard_within;
-        membership.is_majority(|voter| self.report_of(voter).is_some_and(heard))
+        let is_recent = |report: &Reported| report.is_recent(now, heard_within);
+        membership.is_majority(|voter| self.report_of(voter).is_some_and(is_recent))
     }
 
     /// Whether a majority (of both voter sets, if joint) may promise, and reached W at least `time` ago.
@@ -213,11 +244,15 @@ impl Watched {
     /// See [`super::Detector::is_heard`]. A voter that has restarted reports a low age without any heartbeat (R6).
     pub(super) fn is_heard(&self, membership: &Membership) -> Option<bool> {
         let is_late = |report: &Reported| report.age >= self.overdue_age();
-        let is_fresh = |report: &Reported| !is_late(report) && report.agent.1 != AgentHeard::Nothing;
+        let is_fresh = |report: &Reported| !is_late(report) && report.agent != AgentHeard::Nothing;
+
         if membership.is_majority(|voter| self.report_of(voter).is_some_and(is_late)) {
-            return Some(false);
+            Some(false)
+        } else if membership.is_majority(|voter| self.report_of(voter).is_some_and(is_fresh)) {
+            Some(true)
+        } else {
+            None
         }
-        membership.is_majority(|voter| self.report_of(voter).is_some_and(is_fresh)).then_some(true)
     }
 
     /// Whether a majority (of both voter sets, if joint) has acked within `age`.
@@ -230,8 +265,8 @@ impl Watched {
     pub(super) fn lease_age(&self, membership: &Membership, now: HostInstant) -> Option<Duration> {
         let mut oldest = None;
         for voters in &membership.configs {
-            let half = self.ages_of(voters, now).least(majority_of(voters.len()))?;
-            oldest = oldest.max(Some(half));
+            let majority_age = self.ages_of(voters, now).least(majority_of(voters.len()))?;
+            oldest = oldest.max(Some(majority_age));
         }
         oldest
     }
@@ -251,7 +286,9 @@ impl Watched {
             for report in voters.iter().filter_map(|voter| self.report_of(*voter)) {
                 waits.insert(report.closing_age.saturating_sub(report.age_at(now)));
             }
-            longest = longest.max(Some(waits.least(majority_of(voters.len()))?));
+
+            let majority_wait = waits.least(majority_of(voters.len()))?;
+            longest = longest.max(Some(majority_wait));
         }
         longest
     }
@@ -259,7 +296,9 @@ impl Watched {
     /// Returns the ages that these voters have reported, extrapolated to `now`.
     fn ages_of(&self, voters: &BTreeSet<NodeId>, now: HostInstant) -> Ages {
         let mut ages = Ages::default();
-        voters.iter().filter_map(|voter| self.age_at(*voter, now)).for_each(|age| ages.insert(age));
+        for age in voters.iter().filter_map(|voter| self.age_at(*voter, now)) {
+            ages.insert(age);
+        }
         ages
     }
 
@@ -272,33 +311,43 @@ impl Watched {
 
     /// Returns the voters that have reached W, have not promised, and are due for a promise request.
     pub(super) fn voters_to_ask(&self, membership: &Membership, now: HostInstant) -> Vec<NodeId> {
-        let expired = |voter: &NodeId| self.report_of(*voter).is_some_and(|report| report.is_expired(now));
-        let due = |voter: &NodeId| self.ask_again_at.get(voter).is_none_or(|at| reached(now, *at));
-        let open = |voter: &NodeId| !self.promises.contains_key(voter);
-        membership.voters().into_iter().filter(|voter| expired(voter) && open(voter) && due(voter)).collect()
+        let should_ask = |voter: &NodeId| {
+            let is_expired = self.report_of(*voter).is_some_and(|report| report.is_expired(now));
+            let is_due = self.ask_again_at.get(voter).is_none_or(|at| reached(now, *at));
+            is_expired && !self.promises.contains_key(voter) && is_due
+        };
+        membership.voters().into_iter().filter(should_ask).collect()
     }
 
     /// Returns the agent's presence according to the voters with a fresh age: present, or the shortest reported absence. A
     /// fresh age does not imply a recent heartbeat, because R6 resets ages without one. `Present` therefore holds only if no
     /// newer heartbeat reports an absence.
     pub(super) fn agent(&self, now: HostInstant) -> AgentHeard {
-        let fresh = self.reports.iter().filter(|(_, report)| report.age_at(now) < self.overdue_age());
-        let mut present = None;
-        let mut absent = None::<(u64, Duration)>;
-        for (seq, heard) in fresh.map(|(_, report)| report.agent) {
-            match heard {
+        let mut newest_present_seq: Option<u64> = None;
+        let mut newest_absent_seq: Option<u64> = None;
+        let mut shortest_absence = Duration::MAX;
+
+        for (_, report) in &self.reports {
+            if report.age_at(now) >= self.overdue_age() {
+                continue;
+            }
+            match report.agent {
                 AgentHeard::Nothing => {}
-                AgentHeard::Present => present = present.max(Some(seq)),
+                AgentHeard::Present => newest_present_seq = newest_present_seq.max(Some(report.seq)),
                 AgentHeard::Absent(time) => {
-                    let (newest, shortest) = absent.unwrap_or((seq, time));
-                    absent = Some((newest.max(seq), shortest.min(time)));
+                    newest_absent_seq = newest_absent_seq.max(Some(report.seq));
+                    shortest_absence = shortest_absence.min(time);
                 }
             }
         }
-        match absent {
-            Some((seq, time)) if present < Some(seq) => AgentHeard::Absent(time),
-            _ if present.is_some() => AgentHeard::Present,
-            _ => AgentHeard::Nothing,
+
+        // `None` is less than any sequence number.
+        if newest_absent_seq > newest_present_seq {
+            AgentHeard::Absent(shortest_absence)
+        } else if newest_present_seq.is_some() {
+            AgentHeard::Present
+        } else {
+            AgentHeard::Nothing
         }
     }
 }
@@ -315,6 +364,7 @@ impl Ages {
         if self.len == MAX_VOTERS {
             return;
         }
+
         let mut at = self.len;
         while at > 0 && self.ages[at - 1] > age {
             self.ages[at] = self.ages[at - 1];

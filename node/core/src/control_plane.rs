@@ -98,55 +98,71 @@ impl Obstacle {
 /// The reason why the membership must not change now, if there is one.
 #[must_use]
 pub fn obstacle(state: &State, facts: &Facts) -> Option<Obstacle> {
-    let is_settled = state.sessions.values().all(|session| session.current_terms().is_settled());
-    match () {
-        () if state.pause.is_some() => Some(Obstacle::Paused),
-        () if !facts.sessions_in_time => Some(Obstacle::OverdueSession),
-        () if !is_settled => Some(Obstacle::UnsettledSession),
-        // Older voters do not report the guards' lists.
-        () if !facts.guards_adopted && state.has_features(features::LEVEL_9_VOTER_COUNT) => {
-            Some(Obstacle::GuardBehind)
-        }
-        () if facts.commit_time.is_some_and(|time| is_commit_too_slow(state, time)) => {
-            Some(Obstacle::SlowCommits)
-        }
-        () => None,
+    if state.pause.is_some() {
+        return Some(Obstacle::Paused);
     }
+    if !facts.sessions_in_time {
+        return Some(Obstacle::OverdueSession);
+    }
+    if !state.sessions.values().all(|session| session.current_terms().is_settled()) {
+        return Some(Obstacle::UnsettledSession);
+    }
+    // Older voters do not report the guards' lists.
+    if !facts.guards_adopted && state.has_features(features::LEVEL_9_VOTER_COUNT) {
+        return Some(Obstacle::GuardBehind);
+    }
+    if facts.commit_time.is_some_and(|time| is_commit_too_slow(state, time)) {
+        return Some(Obstacle::SlowCommits);
+    }
+    None
 }
 
 /// Whether a change of the membership could stop a service while commits take this long.
 #[must_use]
 pub fn is_commit_too_slow(state: &State, time: Duration) -> bool {
-    let stops = |service: &Service| {
+    let Some(cluster) = &state.cluster else { return false };
+    if time < cluster.timing.ttl() / 4 {
+        return false;
+    }
+
+    let stops_with_lease = |service: &Service| {
         service.spec.mode.needs_lease() || service.spec.on_quorum_loss == OnQuorumLoss::Stop
     };
     let is_at_risk = |(id, slot): (&SlotId, &Slot)| {
-        !slot.placements.is_empty() && state.services.get(&id.service).is_some_and(|it| stops(it))
+        !slot.placements.is_empty()
+            && state.services.get(&id.service).is_some_and(|service| stops_with_lease(service))
     };
-    state.cluster.as_ref().is_some_and(|cluster| time >= cluster.timing.ttl() / 4)
-        && state.slots.iter().any(is_at_risk)
+    state.slots.iter().any(is_at_risk)
 }
 
 /// The next step; `None` if the membership is in its desired state or has to wait.
 #[must_use]
 pub fn next_change(state: &State, facts: &Facts) -> Option<MembershipChange> {
     state.cluster.as_ref()?;
+
     // A leader that was lost during a change leaves a joint membership, which is completed first.
     if state.membership.is_joint() {
-        let voters = state.membership.configs.last().filter(|_| facts.sessions_in_time);
-        return voters.cloned().map(MembershipChange::SetVoters);
+        if !facts.sessions_in_time {
+            return None;
+        }
+        return state.membership.configs.last().cloned().map(MembershipChange::SetVoters);
     }
     if obstacle(state, facts).is_some() {
         return None;
     }
-    let outdated = facts.outdated.iter().find(|id| state.is_in_raft(**id));
+
+    if let Some(&outdated) = facts.outdated.iter().find(|id| state.is_in_raft(**id)) {
+        return Some(MembershipChange::UpdatePeer(outdated));
+    }
+
     let choice = Choice::new(state, facts);
-    outdated
-        .copied()
-        .map(MembershipChange::UpdatePeer)
-        .or_else(|| choice.next_voters().map(MembershipChange::SetVoters))
-        .or_else(|| choice.missing_standby().map(MembershipChange::AddStandby))
-        .or_else(|| choice.needless_standby().map(MembershipChange::RemoveStandby))
+    if let Some(voters) = choice.next_voters() {
+        return Some(MembershipChange::SetVoters(voters));
+    }
+    if let Some(node) = choice.missing_standby() {
+        return Some(MembershipChange::AddStandby(node));
+    }
+    choice.needless_standby().map(MembershipChange::RemoveStandby)
 }
 
 /// The next step towards removing `node` from Raft, so that it can be removed from the cluster. `None` if it is not a member, or
@@ -156,6 +172,7 @@ pub fn removal_step(state: &State, facts: &Facts, node: NodeId) -> Option<Member
     if obstacle(state, facts).is_some() || state.membership.is_joint() {
         return None;
     }
+
     if state.membership.contains(node) {
         return Choice::new(state, facts).voters_without(node).map(MembershipChange::SetVoters);
     }
@@ -166,18 +183,27 @@ pub fn removal_step(state: &State, facts: &Facts, node: NodeId) -> Option<Member
 #[must_use]
 pub fn is_safe_step(state: &State, facts: &Facts, new: &BTreeSet<NodeId>) -> bool {
     let old = state.membership.voters();
-    let is_majority = |voters: &BTreeSet<NodeId>, has: &dyn Fn(NodeId) -> bool| {
-        voters.iter().filter(|id| has(**id)).count() >= majority_of(voters.len())
-    };
+
+    // R14: a step adds or removes at most two voters, or swaps one.
+    let added = new.difference(&old).count();
+    let removed = old.difference(new).count();
+    if !matches!((added, removed), (0, 1 | 2) | (1 | 2, 0) | (1, 1)) {
+        return false;
+    }
+
     // A guard adopts a list only if a majority of its old list vouches for it (R3). Older agents stop responding when they lose
     // their vote.
     let outgoing_vouch = state.has_features(features::LEVEL_9_VOTER_COUNT);
     let vouches = |id: NodeId| facts.reachable.contains(&id) && (outgoing_vouch || new.contains(&id));
-    let changed = (new.difference(&old).count(), old.difference(new).count());
-    matches!(changed, (0, 1 | 2) | (1 | 2, 0) | (1, 1))
-        && is_majority(&old, &vouches)
-        && is_majority(new, &|id| facts.reachable.contains(&id))
-        && is_majority(new, &|id| state.holds_secret_keys(id))
+
+    is_majority(&old, vouches)
+        && is_majority(new, |id| facts.reachable.contains(&id))
+        && is_majority(new, |id| state.holds_secret_keys(id))
+}
+
+/// Whether `has` is true for a majority of these voters.
+fn is_majority(voters: &BTreeSet<NodeId>, has: impl Fn(NodeId) -> bool) -> bool {
+    voters.iter().filter(|id| has(**id)).count() >= majority_of(voters.len())
 }
 
 /// Whether a leader should transfer leadership to another voter: it is drained, has lost its vote, or is a witness, whose link

@@ -37,12 +37,19 @@ pub struct Recovery {
     voters: Vec<BTreeSet<u64>>,
     /// The state of the other nodes, as they have shown it since the detection.
     heard: BTreeMap<u64, Stored>,
-    /// The highest term of a leader that has called, and the commit position in its first call.
-    first_call: Option<(u64, LogPosition)>,
+    /// The first call of the leader with the highest term.
+    first_call: Option<LeaderCall>,
     /// The term of the latest leader whose entries it accepts.
     admitted: Option<u64>,
     /// The position up to which a leader has to replicate.
     target: Option<LogPosition>,
+}
+
+/// The term and the commit position in a leader's call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct LeaderCall {
+    term: u64,
+    committed: LogPosition,
 }
 
 impl Recovery {
@@ -72,6 +79,7 @@ impl Recovery {
     fn has_heard_enough(&self) -> bool {
         self.voters.iter().filter(|voters| voters.contains(&self.me)).all(|voters| {
             let awaited = voters.iter().filter(|node| self.is_awaited(**node)).count();
+            // This node and the awaited voters together must not be a majority.
             awaited == 0 || 2 * (awaited + 1) <= voters.len()
         })
     }
@@ -87,20 +95,28 @@ impl Recovery {
     /// regain a majority. One that commits without this node has not been replaced.
     pub fn admit(&mut self, leader: u64, term: u64, committed: LogPosition) -> bool {
         // A new leader knows the commit position only after it has committed an entry of its own.
-        let is_established = committed.0 == term;
+        let (committed_term, _) = committed;
+        let is_established = committed_term == term;
         if is_established {
             self.hear(leader, Stored { term, log: committed });
         }
-        self.first_call.take_if(|(first_term, _)| *first_term < term);
-        let (first_term, first_committed) = *self.first_call.get_or_insert((term, committed));
-        let is_admitted = (term == first_term && committed > first_committed) || self.admits_snapshot(term);
-        if is_admitted {
-            self.admitted = Some(term);
-            if is_established && self.target.is_none_or(|(target_term, _)| target_term < term) {
-                self.target = Some(committed);
-            }
+
+        let first_call = match self.first_call {
+            Some(known) if known.term >= term => known,
+            Some(_) | None => LeaderCall { term, committed },
+        };
+        self.first_call = Some(first_call);
+
+        let commits_without_me = term == first_call.term && committed > first_call.committed;
+        if !commits_without_me && !self.admits_snapshot(term) {
+            return false;
         }
-        is_admitted
+
+        self.admitted = Some(term);
+        if is_established && self.target.is_none_or(|(target_term, _)| target_term < term) {
+            self.target = Some(committed);
+        }
+        true
     }
 
     /// Whether this node may accept a snapshot from the leader of `term`. It has no commit position, unlike that leader's heartbeats.

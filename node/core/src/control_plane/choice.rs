@@ -17,17 +17,36 @@ pub(super) struct Choice<'a> {
     wanted: Vec<NodeId>,
 }
 
+/// How well a node suits as a voter. The fields are compared in this order, and lower is better.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_unreachable_while_shrinking: bool,
+    is_not_pinned: bool,
+    same_zone_if_spreading: usize,
+    has_no_vote: bool,
+    is_not_ready: bool,
+    is_no_standby: bool,
+    /// The number of nodes in its zone that have already been chosen.
+    same_zone: usize,
+    has_other_role: bool,
+    is_follower_while_shrinking: bool,
+    id: NodeId,
+}
+
 impl<'a> Choice<'a> {
     pub(super) fn new(state: &'a State, facts: &'a Facts) -> Self {
         let mut choice = Self { state, facts, voters: state.membership.voters(), wanted: Vec::new() };
+
         let target = state.target_voters();
         let candidates = state.nodes.values().filter(|node| choice.is_candidate(node));
         let mut wanted = choice.best(candidates.collect(), target, &BTreeSet::new());
-        // A lost or demoted voter keeps its vote until another node can take it.
+
+        // A lost or demoted voter keeps its vote until another node can take it. Those that are reachable are kept first.
         let vacancies = target.min(choice.voters.len()).saturating_sub(wanted.len());
         let mut kept: Vec<NodeId> = choice.voters.iter().copied().filter(|id| !wanted.contains(id)).collect();
         kept.sort_by_key(|id| !facts.reachable.contains(id));
         wanted.extend(kept.into_iter().take(vacancies));
+
         choice.wanted = wanted;
         choice
     }
@@ -36,19 +55,33 @@ impl<'a> Choice<'a> {
     /// the odd number below it, so it is only ever left by one.
     pub(super) fn next_voters(&self) -> Option<BTreeSet<NodeId>> {
         let incoming: Vec<NodeId> = self.wanted.iter().copied().filter(|id| self.is_ready(*id)).collect();
+
+        // Unreachable voters leave first, and the leader last.
         let mut outgoing: Vec<NodeId> =
             self.voters.iter().copied().filter(|id| !self.wanted.contains(id)).collect();
         outgoing.sort_by_key(|id| (self.facts.reachable.contains(id), self.facts.leader == Some(*id)));
+
         let step = 1 + self.voters.len() % 2;
-        let grows = self.wanted.len() >= self.voters.len() + step;
-        let shrinks = self.wanted.len() + step <= self.voters.len();
-        let steps = [grows.then_some((step, 0)), shrinks.then_some((0, step)), Some((1, 1))];
-        steps.into_iter().flatten().find_map(|(added, removed)| {
-            let added = incoming.get(..added)?;
-            let removed = outgoing.get(..removed)?;
-            let new = self.voters.iter().filter(|id| !removed.contains(id)).chain(added).copied().collect();
-            is_safe_step(self.state, self.facts, &new).then_some(new)
-        })
+        if self.wanted.len() >= self.voters.len() + step
+            && let Some(added) = incoming.get(..step)
+            && let Some(grown) = self.voters_if_safe(added, &[])
+        {
+            return Some(grown);
+        }
+        if self.wanted.len() + step <= self.voters.len()
+            && let Some(removed) = outgoing.get(..step)
+            && let Some(shrunk) = self.voters_if_safe(&[], removed)
+        {
+            return Some(shrunk);
+        }
+        self.voters_if_safe(&[*incoming.first()?], &[*outgoing.first()?])
+    }
+
+    /// The voters after this change; `None` if it is not a safe step.
+    fn voters_if_safe(&self, added: &[NodeId], removed: &[NodeId]) -> Option<BTreeSet<NodeId>> {
+        let staying = self.voters.iter().filter(|id| !removed.contains(id));
+        let new = staying.chain(added).copied().collect();
+        is_safe_step(self.state, self.facts, &new).then_some(new)
     }
 
     /// The voters without `node`: a ready standby takes its vote, or the vote is dropped.
@@ -57,6 +90,7 @@ impl<'a> Choice<'a> {
         let ready = self.state.nodes.values().filter(|candidate| self.is_ready(candidate.id));
         let replacement = self.best(ready.collect(), 1, &new);
         new.extend(replacement);
+
         // Going down to a single voter takes an explicit `voters = 1`.
         let is_allowed = new.len() > 1 || self.state.target_voters() == 1;
         (is_allowed && is_safe_step(self.state, self.facts, &new)).then_some(new)
@@ -72,15 +106,14 @@ impl<'a> Choice<'a> {
         let is_wanted = |id: &NodeId| {
             self.wanted.contains(id) && self.node(*id).is_some_and(|node| self.is_candidate(node))
         };
-        let complete = self.voters.len() >= self.state.target_voters() && self.voters.iter().all(is_wanted);
+        let are_voters_complete =
+            self.voters.len() >= self.state.target_voters() && self.voters.iter().all(is_wanted);
+
         let is_useless = |id: NodeId| {
             self.node(id).is_none_or(|node| !self.may_vote(node) || self.is_lost_for_a_while(node))
         };
-        self.state
-            .standbys
-            .iter()
-            .copied()
-            .find(|id| !self.wanted.contains(id) && (complete || is_useless(*id)))
+        let is_needless = |id: &NodeId| !self.wanted.contains(id) && (are_voters_complete || is_useless(*id));
+        self.state.standbys.iter().copied().find(is_needless)
     }
 
     /// A voter is a candidate unless it is demoted or has been lost for a while. A drained voter keeps its vote.
@@ -103,27 +136,27 @@ impl<'a> Choice<'a> {
     }
 
     /// Picks up to `count` candidates, one after the other, so that each pick counts for its zone.
-    fn best(&self, candidates: Vec<&Node>, count: usize, beside: &BTreeSet<NodeId>) -> Vec<NodeId> {
-        let mut taken: BTreeMap<Option<&str>, usize> = BTreeMap::new();
-        beside
-            .iter()
-            .filter_map(|id| self.node(*id))
-            .for_each(|node| *taken.entry(zone_of(node)).or_default() += 1);
-        let mut candidates = candidates;
+    fn best(&self, mut candidates: Vec<&Node>, count: usize, beside: &BTreeSet<NodeId>) -> Vec<NodeId> {
+        let mut voters_by_zone: BTreeMap<Option<&str>, usize> = BTreeMap::new();
+        for node in beside.iter().filter_map(|id| self.node(*id)) {
+            *voters_by_zone.entry(zone_of(node)).or_default() += 1;
+        }
+
         let mut chosen = Vec::new();
         while chosen.len() < count {
-            let same_zone = |node: &Node| taken.get(&zone_of(node)).copied().unwrap_or(0);
+            let same_zone = |node: &Node| voters_by_zone.get(&zone_of(node)).copied().unwrap_or(0);
             let best = candidates.iter().enumerate().min_by_key(|(_, node)| self.rank(node, same_zone(node)));
-            let Some((at, _)) = best else { break };
-            let node = candidates.swap_remove(at);
-            *taken.entry(zone_of(node)).or_default() += 1;
+            let Some((index, _)) = best else { break };
+
+            let node = candidates.swap_remove(index);
+            *voters_by_zone.entry(zone_of(node)).or_default() += 1;
             chosen.push(node.id);
         }
         chosen
     }
 
-    /// Lower is better. Current voters come before a better spread over zones, unless an operator has set the number of voters.
-    fn rank(&self, node: &Node, same_zone: usize) -> impl Ord + use<> {
+    /// Current voters come before a better spread over zones, unless an operator has set the number of voters.
+    fn rank(&self, node: &Node, same_zone: usize) -> Rank {
         let id = node.id;
         let votes = self.voters.contains(&node.id);
         let is_shrinking = self.voters.len() > self.state.target_voters();
@@ -131,16 +164,19 @@ impl<'a> Choice<'a> {
         let same_zone = if spreads || zone_of(node).is_some() { same_zone } else { 0 };
         // A single voter is a single point of failure, which should be a host that runs services.
         let is_preferred_role = (node.role == Role::Witness) == (self.state.target_voters() > 1);
-        (
-            is_shrinking && votes && !self.facts.reachable.contains(&id),
-            self.pin(id) != Some(Pin::Voter),
-            if spreads { same_zone } else { 0 },
-            (!votes, !self.is_ready(id), !self.state.standbys.contains(&id)),
+
+        Rank {
+            is_unreachable_while_shrinking: is_shrinking && votes && !self.facts.reachable.contains(&id),
+            is_not_pinned: self.pin(id) != Some(Pin::Voter),
+            same_zone_if_spreading: if spreads { same_zone } else { 0 },
+            has_no_vote: !votes,
+            is_not_ready: !self.is_ready(id),
+            is_no_standby: !self.state.standbys.contains(&id),
             same_zone,
-            !is_preferred_role,
-            is_shrinking && self.facts.leader != Some(id),
+            has_other_role: !is_preferred_role,
+            is_follower_while_shrinking: is_shrinking && self.facts.leader != Some(id),
             id,
-        )
+        }
     }
 
     fn may_vote(&self, node: &Node) -> bool {

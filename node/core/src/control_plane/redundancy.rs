@@ -25,11 +25,19 @@ pub fn redundancy(state: &State, is_up: impl Fn(NodeId) -> bool) -> Redundancy {
     let zone = |id: NodeId| state.nodes.get(&id).and_then(zone_of);
     let voters = state.membership.voters();
     let zones: BTreeSet<String> = voters.iter().filter_map(|id| zone(*id)).map(str::to_owned).collect();
-    let is_left = |id: NodeId, lost: &str| is_up(id) && zone(id) != Some(lost);
-    let holds_majority = |lost: &&String| !state.membership.is_majority(|id| is_left(id, lost));
-    let majority_zones = zones.iter().filter(holds_majority).cloned().collect();
-    let is_critical = |lost: &&String| !has_quorum_after_election(state, |id| is_left(id, lost));
-    let critical_zones: BTreeSet<String> = zones.iter().filter(is_critical).cloned().collect();
+
+    let mut majority_zones = BTreeSet::new();
+    let mut critical_zones = BTreeSet::new();
+    for lost_zone in &zones {
+        let survives = |id: NodeId| is_up(id) && zone(id) != Some(lost_zone.as_str());
+        if !state.membership.is_majority(survives) {
+            majority_zones.insert(lost_zone.clone());
+        }
+        if !has_quorum_after_election(state, survives) {
+            critical_zones.insert(lost_zone.clone());
+        }
+    }
+
     let all_have_zones = !voters.is_empty() && voters.iter().all(|id| zone(*id).is_some());
     let survives_any_zone = all_have_zones && critical_zones.is_empty();
     Redundancy { zones, majority_zones, critical_zones, survives_any_zone }

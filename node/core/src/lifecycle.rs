@@ -102,8 +102,8 @@ pub struct Instance {
     tasks: Vec<TaskState>,
     /// The failures being handled, none of which covers another. Each is removed when its task starts.
     failures: Vec<TaskFailure>,
-    /// The time and the first task of each restart, oldest first. Only the last [`KEPT_RESTARTS`] are kept.
-    restarts: Vec<(Duration, usize)>,
+    /// The restarts, oldest first. Only the last [`KEPT_RESTARTS`] are kept.
+    restarts: Vec<PastRestart>,
     /// The total number of restarts.
     restart_count: u32,
     /// The time of each task's first stop request, kept until a related task is started.
@@ -116,6 +116,13 @@ pub struct Instance {
     notes: BTreeMap<usize, String>,
     /// The tasks that still run a previous version, or depend on one that did. Each is removed when it has exited.
     outdated: BTreeSet<usize>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct PastRestart {
+    at: Duration,
+    /// The first task that was started again.
+    task: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -195,7 +202,7 @@ impl Instance {
     /// Whether all tasks are stopped.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        self.tasks.iter().all(|t| t.is_stopped())
+        self.tasks.iter().all(|task| task.is_stopped())
     }
 
     /// Restarts these tasks and those that depend on them, because `spec` has another version of them. That is no failure, and
@@ -203,13 +210,16 @@ impl Instance {
     pub fn update(&mut self, changed: &BTreeSet<usize>, spec: &ServiceSpec) {
         let order = Order::of(spec);
         let is_affected = |task: &usize| {
-            changed.contains(task) || order.dependencies(*task).any(|it| changed.contains(&it))
+            changed.contains(task)
+                || order.dependencies(*task).any(|dependency| changed.contains(&dependency))
         };
         self.outdated.extend((0..self.tasks.len()).filter(is_affected));
+
         self.failures.retain(|failure| failure.is_total || failure.leaves || !is_affected(&failure.task));
-        self.restarts.retain(|(_, task)| !is_affected(task));
+        self.restarts.retain(|restart| !is_affected(&restart.task));
         self.notes.retain(|task, _| !is_affected(task));
         self.reported = None;
+
         self.release_exited();
     }
 
@@ -250,14 +260,15 @@ impl Instance {
             TaskEvent::Health(task, healthy) => self.on_health(task, healthy, spec, now),
             TaskEvent::NotYet(task, why) => {
                 if self.tasks.get(task) == Some(&TaskState::Running { healthy: None }) {
-                    self.notes
-                        .insert(task, format!("task {} is not healthy yet: {why}", task_name(spec, task)));
+                    let note = format!("task {} is not healthy yet: {why}", task_name(spec, task));
+                    self.notes.insert(task, note);
                 }
             }
             TaskEvent::StopAsked(task) => {
                 self.stops.entry(task).or_insert(now);
                 let since = self.stopping_since(task, &Order::of(spec)).unwrap_or(now);
                 let kill_at = now.max(since.saturating_add(spec.stop_timeout));
+
                 self.change(task, |old| match old {
                     TaskState::Starting | TaskState::Running { .. } => {
                         TaskState::Stopping { kill_at, killed: None }
@@ -277,6 +288,7 @@ impl Instance {
             TaskEvent::Exited(task, exit) => self.exited(task, &exit, spec, now),
             TaskEvent::Reported(report) => self.reported = Some(report),
         }
+
         self.release_exited();
     }
 
@@ -288,20 +300,24 @@ impl Instance {
 
     /// The start of the stop that a task is part of. Tasks that are stopped one after the other share one `stop_timeout`.
     fn stopping_since(&self, task: usize, order: &Order) -> Option<Duration> {
-        self.stops.iter().filter(|(other, _)| order.are_related(task, **other)).map(|(_, at)| *at).min()
+        let related = self.stops.iter().filter(|(other, _)| order.are_related(task, **other));
+        related.map(|(_, asked_at)| *asked_at).min()
     }
 
     fn starting(&mut self, task: usize, order: &Order, now: Duration) {
-        let failure = self.failures.iter().position(|failure| failure.task == task);
+        let failure_index = self.failures.iter().position(|failure| failure.task == task);
         match self.tasks.get(task) {
             Some(TaskState::Stopped) => {}
-            Some(TaskState::Over { .. }) if failure.is_some() => {}
+            // A failure that restarts all tasks begins with the first one, which may have finished.
+            Some(TaskState::Over { .. }) if failure_index.is_some() => {}
             _ => return,
         }
-        let failure = failure.map(|index| self.failures.remove(index));
+
+        let failure = failure_index.map(|index| self.failures.remove(index));
         let is_total = failure.as_ref().is_some_and(|failure| failure.is_total);
         self.change(task, |_| TaskState::Starting);
         self.begun.insert(task, now);
+
         // The tasks that ran after this one must run again after it.
         let runs_again = |other: usize| is_total || other == task || order.depends(other, task);
         self.notes.retain(|other, _| !runs_again(*other));
@@ -310,9 +326,12 @@ impl Instance {
                 *state = TaskState::Stopped;
             }
         }
+
+        // The next stop of these tasks gets the whole `stop_timeout` again.
         self.stops.retain(|other, _| !is_total && !order.are_related(task, *other));
+
         if failure.is_some() {
-            self.restarts.push((now, task));
+            self.restarts.push(PastRestart { at: now, task });
             self.restart_count = self.restart_count.saturating_add(1);
             if self.restarts.len() > KEPT_RESTARTS {
                 self.restarts.remove(0);
@@ -324,6 +343,7 @@ impl Instance {
         let Some(TaskState::Running { healthy: old }) = self.tasks.get_mut(task) else { return };
         *old = Some(healthy);
         self.notes.remove(&task);
+
         // A task that must not be restarted is only reported as unhealthy.
         let may_restart = spec.tasks.get(task).is_none_or(|task| task.restart != Restart::Never);
         if !healthy && may_restart && !self.outdated.contains(&task) {
@@ -341,14 +361,17 @@ impl Instance {
             TaskState::Stopped | TaskState::Stopping { .. } => {
                 return self.change(task, |_| TaskState::Stopped);
             }
+            // The task was about to be stopped for an update, so this is no failure either.
             TaskState::Starting | TaskState::Running { .. } if self.outdated.contains(&task) => {
                 return self.change(task, |_| TaskState::Stopped);
             }
             TaskState::Starting | TaskState::Running { .. } => {}
         }
+
         self.notes.remove(&task);
         let restart = spec.tasks.get(task).map_or(Restart::Always, |task| task.restart);
         let message = format!("task {} {exit}", task_name(spec, task));
+
         if let Some(well) = exit.is_over(restart) {
             self.change(task, |_| TaskState::Over { well });
             if restart != Restart::Once {
@@ -356,6 +379,7 @@ impl Instance {
             }
             return;
         }
+
         self.change(task, |_| TaskState::Stopped);
         let was_short = self.begun.get(&task).is_some_and(|begun| now.saturating_sub(*begun) < AT_ONCE);
         let is_daemon = was_short && *exit == Exit::Status(0);
@@ -366,20 +390,26 @@ impl Instance {
     /// Of overlapping failures, the one with the widest effect is kept: one that moves the instance, or else the one that
     /// restarts more tasks. Failures of independent tasks are handled concurrently.
     fn failed(&mut self, task: usize, unhealthy: bool, message: String, spec: &ServiceSpec, now: Duration) {
-        let leads_to = spec.tasks.get(task).map(|task| task.on_failure).unwrap_or_default();
-        let is_total = leads_to == OnTaskFailure::RestartAll;
-        let leaves = leads_to == OnTaskFailure::Move;
-        let task = if is_total { 0 } else { task };
-        let new = TaskFailure { task, is_total, at: now, unhealthy, leaves, message };
+        let on_failure = spec.tasks.get(task).map(|task| task.on_failure).unwrap_or_default();
+        let is_total = on_failure == OnTaskFailure::RestartAll;
+        let leaves = on_failure == OnTaskFailure::Move;
+        let first_restarted = if is_total { 0 } else { task };
+        let new = TaskFailure { task: first_restarted, is_total, at: now, unhealthy, leaves, message };
+
         let order = Order::of(spec);
-        let tasks = self.tasks.len();
-        if !self.failures.iter().any(|old| old.covers(&new, &order, tasks)) {
-            self.failures.retain(|old| !new.covers(old, &order, tasks));
-            self.failures.push(new);
+        let task_count = self.tasks.len();
+        if self.failures.iter().any(|old| old.covers(&new, &order, task_count)) {
+            return;
         }
+
+        self.failures.retain(|old| !new.covers(old, &order, task_count));
+        self.failures.push(new);
     }
 }
 
 fn task_name(spec: &ServiceSpec, task: usize) -> String {
-    spec.tasks.get(task).map_or_else(|| format!("#{task}"), |t| t.name.to_string())
+    match spec.tasks.get(task) {
+        Some(declared) => declared.name.to_string(),
+        None => format!("#{task}"),
+    }
 }

@@ -14,12 +14,20 @@ impl Order {
     #[must_use]
     pub fn of(spec: &ServiceSpec) -> Self {
         let mut depends: Vec<Vec<bool>> = Vec::with_capacity(spec.tasks.len());
+
         for task in 0..spec.tasks.len() {
             let mut row = vec![false; task];
-            for (earlier, inherited) in depends.iter().enumerate() {
-                if depends_directly(&spec.tasks, task, earlier) {
-                    row[earlier] = true;
-                    row.iter_mut().zip(inherited).for_each(|(own, inherited)| *own |= inherited);
+            for (earlier, earlier_row) in depends.iter().enumerate() {
+                if !depends_directly(&spec.tasks, task, earlier) {
+                    continue;
+                }
+                row[earlier] = true;
+
+                // The earlier row is already complete, so one pass finds all indirect dependencies.
+                for (indirect, &is_dependency) in earlier_row.iter().enumerate() {
+                    if is_dependency {
+                        row[indirect] = true;
+                    }
                 }
             }
             depends.push(row);
@@ -53,11 +61,20 @@ pub fn is_holder(task: &TaskSpec) -> bool {
 fn depends_directly(tasks: &[TaskSpec], task: usize, earlier: usize) -> bool {
     let own = &tasks[task];
     let other = &tasks[earlier];
+
     // A holder waits for the same tasks as the first user of its mount, which follows it.
     let user = tasks[task..].iter().find(|task| !is_holder(task)).unwrap_or(own);
     let is_named = user.after.as_ref().is_none_or(|names| names.contains(&other.name));
-    // Each holder mounts in the namespace of the previous one.
-    let holds_for_it = matches!(&other.driver, Driver::Mount(held) if is_holder(own) || own.mounts.iter().any(|mount| mount.is_held_as(&held.mount)));
+
+    let needs_its_mount = if let Driver::Mount(held) = &other.driver {
+        // Each holder mounts in the namespace of the previous one.
+        is_holder(own) || own.mounts.iter().any(|mount| mount.is_held_as(&held.mount))
+    } else {
+        false
+    };
+
     // A standby is complete when only the tasks of the primary are left to start.
-    is_named || holds_for_it || (own.only_primary && !other.only_primary)
+    let follows_standby_task = own.only_primary && !other.only_primary;
+
+    is_named || needs_its_mount || follows_standby_task
 }

@@ -31,9 +31,11 @@ impl Instance {
     pub fn step(&self, desired: Desired<'_>, now: Duration) -> Action {
         let Desired { spec, run, keeps_restarting } = desired;
         let step = Step { instance: self, spec, order: Order::of(spec), run, now };
-        let end = if run { step.give_up(keeps_restarting) } else { Some(Action::Revoke) };
-        match end {
-            Some(end) => self.choose(step.stop(|_| true)).unwrap_or(end),
+
+        let final_action = if run { step.give_up(keeps_restarting) } else { Some(Action::Revoke) };
+        match final_action {
+            // A final action is due only when all tasks have stopped.
+            Some(action) => self.choose(step.stop(|_| true)).unwrap_or(action),
             None => self.choose(step.run()).unwrap_or_else(|| self.rest()),
         }
     }
@@ -42,7 +44,10 @@ impl Instance {
     fn rest(&self) -> Action {
         let state = if self.is_stopped() { InstanceState::Stopped } else { InstanceState::Running };
         let notes: Vec<&str> = self.notes.values().map(String::as_str).collect();
-        self.report_or(state, Some(notes.join("; ")).filter(|notes| !notes.is_empty()), Action::Idle)
+        let text = notes.join("; ");
+        let message = if text.is_empty() { None } else { Some(text) };
+
+        self.report_or(state, message, Action::Idle)
     }
 
     /// Stops take precedence over starts, and starts over waits. `None` if there are no needs.
@@ -54,12 +59,18 @@ impl Instance {
             Need::Wait { state: InstanceState::Failed | InstanceState::Unhealthy, .. } => (2, None),
             Need::Wait { .. } => (3, None),
         };
-        let until = |need: &Need| if let Need::Wait { until, .. } = need { *until } else { None };
-        let wait = needs.iter().filter_map(until).min().map_or(Action::Idle, Action::WaitUntil);
-        Some(match needs.into_iter().min_by_key(rank)? {
-            Need::Act(action) => action,
-            Need::Wait { state, message, .. } => self.report_or(state, message, wait),
-        })
+
+        // The most urgent wait is reported, but the earliest one determines the wake-up.
+        let wakeups = needs.iter().filter_map(|need| match need {
+            Need::Wait { until, .. } => *until,
+            Need::Act(_) => None,
+        });
+        let wait = wakeups.min().map_or(Action::Idle, Action::WaitUntil);
+
+        match needs.into_iter().min_by_key(rank)? {
+            Need::Act(action) => Some(action),
+            Need::Wait { state, message, .. } => Some(self.report_or(state, message, wait)),
+        }
     }
 
     fn report_or(&self, state: InstanceState, message: Option<String>, otherwise: Action) -> Action {
@@ -71,26 +82,30 @@ impl Instance {
 impl Step<'_> {
     /// The action that abandons an instance that has failed too often, or has to leave its node.
     fn give_up(&self, keeps_restarting: bool) -> Option<Action> {
-        let is_final = |failure: &&TaskFailure| {
-            failure.leaves || !keeps_restarting && self.recent_restarts(failure) >= self.spec.restart.attempts
+        let has_no_attempts_left = |failure: &TaskFailure| {
+            !keeps_restarting && self.recent_restarts(failure) >= self.spec.restart.attempts
         };
-        let failure = self.instance.failures.iter().find(is_final)?;
-        let message = &failure.message;
-        Some(Action::GiveUp {
-            message: match self.recent_restarts(failure) {
-                0 => message.clone(),
-                1 => format!("{message}, after 1 restart on this node"),
-                n => format!("{message}, after {n} restarts on this node"),
-            },
-        })
+        let failure =
+            self.instance.failures.iter().find(|failure| failure.leaves || has_no_attempts_left(failure))?;
+
+        let cause = &failure.message;
+        let message = match self.recent_restarts(failure) {
+            0 => cause.clone(),
+            1 => format!("{cause}, after 1 restart on this node"),
+            count => format!("{cause}, after {count} restarts on this node"),
+        };
+        Some(Action::GiveUp { message })
     }
 
     /// The needs of an instance that should run; empty once all tasks are running or have finished.
     fn run(&self) -> Vec<Need> {
         let outdated = &self.instance.outdated;
         let mut needs = self.stop(|task| outdated.contains(&task));
-        let mut is_held: Vec<bool> =
+
+        // A task is held back while an update or a failure decides when it starts.
+        let mut held_back: Vec<bool> =
             (0..self.instance.tasks.len()).map(|task| outdated.contains(&task)).collect();
+
         for failure in &self.instance.failures {
             let recovery = self.recover(failure);
             let is_due = recovery.is_empty();
@@ -98,14 +113,21 @@ impl Step<'_> {
             if is_due && self.may_start(failure.task) {
                 needs.push(Need::Act(Action::StartTask(failure.task)));
             }
-            // Its dependencies may have been stopped in the meantime. They are started when its backoff expires.
-            for (task, is_held) in is_held.iter_mut().enumerate() {
-                *is_held |= failure.restarts(task, &self.order)
-                    || (!is_due && self.order.depends(failure.task, task));
+
+            for (task, is_held_back) in held_back.iter_mut().enumerate() {
+                // Its dependencies may have been stopped in the meantime. They are started when its backoff expires.
+                let waits_for_backoff = !is_due && self.order.depends(failure.task, task);
+                if failure.restarts(task, &self.order) || waits_for_backoff {
+                    *is_held_back = true;
+                }
             }
         }
-        let free = (0..is_held.len()).filter(|task| !is_held[*task] && !self.is_up(*task));
-        needs.extend(free.filter(|task| self.may_start(*task)).flat_map(|task| self.bring_up(task)));
+
+        for (task, is_held_back) in held_back.into_iter().enumerate() {
+            if !is_held_back && !self.is_up(task) && self.may_start(task) {
+                needs.extend(self.bring_up(task));
+            }
+        }
         needs
     }
 
@@ -129,11 +151,11 @@ impl Step<'_> {
     /// The needs of a task that is not up, although its dependencies are.
     fn bring_up(&self, task: usize) -> Vec<Need> {
         let spec = &self.spec.tasks[task];
-        let (state, otherwise) = match self.instance.tasks[task] {
+        let (state, condition) = match self.instance.tasks[task] {
             // The tasks that depend on it are stopped first, and so does the task itself if it was being stopped.
             TaskState::Stopped | TaskState::Stopping { .. } => {
-                let ends = self.stop(|other| other == task || self.order.depends(other, task));
-                return if ends.is_empty() { vec![Need::Act(Action::StartTask(task))] } else { ends };
+                let stops = self.stop(|other| other == task || self.order.depends(other, task));
+                return if stops.is_empty() { vec![Need::Act(Action::StartTask(task))] } else { stops };
             }
             TaskState::Running { .. } if spec.restart == Restart::Once => {
                 (InstanceState::Starting, Some("must finish before the other tasks start"))
@@ -146,31 +168,37 @@ impl Step<'_> {
             TaskState::Over { .. } => (InstanceState::Failed, Some("has failed")),
             TaskState::Starting | TaskState::Running { .. } => (InstanceState::Starting, None),
         };
-        let otherwise = otherwise.map(|condition| format!("task {} {condition}", spec.name));
-        vec![Need::Wait {
-            state,
-            message: self.instance.notes.get(&task).cloned().or(otherwise),
-            until: None,
-        }]
+
+        let message = match self.instance.notes.get(&task) {
+            Some(note) => Some(note.clone()),
+            None => condition.map(|condition| format!("task {} {condition}", spec.name)),
+        };
+        vec![Need::Wait { state, message, until: None }]
     }
 
     /// After a failure, the failed task and those that depend on it are stopped. They are restarted immediately the first time,
     /// then with increasing backoff. Returns nothing when the restart is due.
     fn recover(&self, failure: &TaskFailure) -> Vec<Need> {
-        let ends = self.stop(|task| failure.restarts(task, &self.order));
-        let at = failure.at.saturating_add(pause(&self.spec.restart, self.recent_restarts(failure)));
-        if !ends.is_empty() || self.now >= at {
-            return ends;
+        let stops = self.stop(|task| failure.restarts(task, &self.order));
+        if !stops.is_empty() {
+            return stops;
         }
+
+        let backoff = pause(&self.spec.restart, self.recent_restarts(failure));
+        let restart_at = failure.at.saturating_add(backoff);
+        if self.now >= restart_at {
+            return Vec::new();
+        }
+
         let message = Some(failure.message.clone());
-        vec![Need::Wait { state: InstanceState::Failed, message, until: Some(at) }]
+        vec![Need::Wait { state: InstanceState::Failed, message, until: Some(restart_at) }]
     }
 
     /// The restarts that count against a failure. Those of independent tasks do not.
     fn recent_restarts(&self, failure: &TaskFailure) -> u32 {
-        let recent = self.instance.restarts.iter().filter(|(at, task)| {
-            (failure.is_total || self.order.are_related(*task, failure.task))
-                && failure.at.saturating_sub(*at) < self.spec.restart.window
+        let recent = self.instance.restarts.iter().filter(|restart| {
+            let is_related = failure.is_total || self.order.are_related(restart.task, failure.task);
+            is_related && failure.at.saturating_sub(restart.at) < self.spec.restart.window
         });
         u32::try_from(recent.count()).unwrap_or(u32::MAX)
     }
@@ -178,10 +206,11 @@ impl Step<'_> {
     /// Stops the selected tasks, each when those that depend on it have exited. Returns nothing once they are all stopped.
     fn stop(&self, is_selected: impl Fn(usize) -> bool) -> Vec<Need> {
         let tasks = &self.instance.tasks;
-        let left: Vec<usize> =
+        let remaining: Vec<usize> =
             (0..tasks.len()).rev().filter(|task| is_selected(*task) && !tasks[*task].is_stopped()).collect();
-        let is_next = |task: &usize| !left.iter().any(|other| self.outlasts(*task, *other));
-        left.iter().copied().filter(is_next).map(|task| self.stop_one(task)).collect()
+
+        let is_next = |task: &usize| !remaining.iter().any(|other| self.outlasts(*task, *other));
+        remaining.iter().copied().filter(is_next).map(|task| self.stop_one(task)).collect()
     }
 
     /// Whether `task` is stopped only after `other` has exited.
@@ -198,11 +227,14 @@ impl Step<'_> {
             let grace = self.spec.stop_timeout.saturating_sub(self.now.saturating_sub(since));
             return Need::Act(Action::StopTask { task, grace });
         };
+
         let next_kill = killed.map_or(kill_at, |at| at.saturating_add(KILL_AGAIN_AFTER));
         if self.now >= next_kill {
             return Need::Act(Action::KillTask(task));
         }
-        let failure = self.instance.failures.first().filter(|_| self.run);
+
+        // An instance that should not run is reported as stopping, whatever has failed before.
+        let failure = if self.run { self.instance.failures.first() } else { None };
         let state = match failure {
             Some(failure) if failure.unhealthy => InstanceState::Unhealthy,
             Some(_) => InstanceState::Failed,
@@ -214,8 +246,11 @@ impl Step<'_> {
 
 /// Reads the count from a message of [`Step::give_up`]. Versions up to 0.3.0 report it nowhere else.
 pub(crate) fn restarts_in_old_message(message: &str) -> u32 {
-    let count = message.rsplit_once(", after ").filter(|(_, end)| end.contains(" restart"));
-    count.and_then(|(_, end)| end.split(' ').next()?.parse().ok()).unwrap_or(0)
+    let Some((_, suffix)) = message.rsplit_once(", after ") else { return 0 };
+    if !suffix.contains(" restart") {
+        return 0;
+    }
+    suffix.split(' ').next().and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
 /// The backoff before a restart after `recent` restarts: zero at first, then doubling from the minimum.

@@ -15,6 +15,7 @@ use crate::state::{State, features};
 impl State {
     pub(super) fn await_hosts(&mut self) -> Applied {
         self.require_features(features::LEVEL_14_AWAITED_HOSTS)?;
+
         let hosts: Vec<_> = self.live_sessions().map(|session| session.node).collect();
         self.awaited_hosts.extend(hosts);
         Ok(Effect::CHANGED)
@@ -25,15 +26,20 @@ impl State {
         if self.awaited_hosts.is_empty() {
             return Effect::NONE;
         }
+
         let now = self.now;
         for node in std::mem::take(&mut self.awaited_hosts) {
-            let kept = self
-                .placements_on(node)
-                .filter(|(_, p)| p.session.is_none() && p.observed.state == InstanceState::Running);
-            for (slot, generation) in kept.map(|(slot, p)| (slot.clone(), p.generation)).collect::<Vec<_>>() {
-                self.edit_placement(&slot, generation, |p| {
-                    p.observed.state = InstanceState::Lost;
-                    p.observed.since = now;
+            let mut kept_ready = Vec::new();
+            for (slot, placement) in self.placements_on(node) {
+                if placement.session.is_none() && placement.observed.state == InstanceState::Running {
+                    kept_ready.push((slot.clone(), placement.generation));
+                }
+            }
+
+            for (slot, generation) in kept_ready {
+                self.edit_placement(&slot, generation, |placement| {
+                    placement.observed.state = InstanceState::Lost;
+                    placement.observed.since = now;
                 });
             }
         }
@@ -54,23 +60,29 @@ impl State {
     /// Repeats the last report of an instance that its guard still runs, so that it is ready without a gap. The agent corrects
     /// the report if the instance's health has changed.
     pub(super) fn repeat_observation(&mut self, slot: &SlotId, last: &Placement, events: &mut Vec<Event>) {
-        let seen = Observation {
-            slot: slot.clone(),
-            node: last.node,
-            generation: last.generation,
-            state: last.observed.state,
-            restarts: last.observed.restarts,
-            message: last.observed.message.clone(),
-            restarted_for: None,
-            updated: last.updated(),
-        };
         // Only the agent can confirm that it has stopped the tasks of an update.
         if last.update.as_ref().is_some_and(|update| update.stage == UpdateStage::Stopping) {
-            return self.edit_placement(slot, last.generation, |placement| {
+            self.edit_placement(slot, last.generation, |placement| {
                 placement.observed = last.observed.clone()
             });
+            return;
         }
-        let observed = self.observe(&seen, events);
+
+        let observed = self.observe(&last_observation(slot, last), events);
         debug_assert!(observed.is_ok(), "the placement was read from the slot");
+    }
+}
+
+/// The report that would lead to the recorded state of a placement.
+pub(super) fn last_observation(slot: &SlotId, placement: &Placement) -> Observation {
+    Observation {
+        slot: slot.clone(),
+        node: placement.node,
+        generation: placement.generation,
+        state: placement.observed.state,
+        restarts: placement.observed.restarts,
+        message: placement.observed.message.clone(),
+        restarted_for: None,
+        updated: placement.updated(),
     }
 }

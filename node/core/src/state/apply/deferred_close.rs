@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
+use super::awaited_hosts::last_observation;
 use super::{Applied, Effect};
-use crate::command::Observation;
 use crate::event::{Event, EventKind};
 use crate::id::{NodeId, SessionId, SlotId};
 use crate::refusal::Refusal;
@@ -23,6 +23,7 @@ impl State {
         if self.sessions.values().all(|session| session.deferred_close.is_none()) {
             return self;
         }
+
         let mut state = Self::clone(&self);
         let mut events = Vec::new();
         for session in self.sessions.values() {
@@ -33,6 +34,7 @@ impl State {
                 state.keep_runs_of(&self, session.node);
             }
         }
+
         state.now = self.now;
         Arc::new(state)
     }
@@ -44,6 +46,7 @@ impl State {
             let Some(job) = actual.services.get(&id.service).filter(|service| service.job.is_some()) else {
                 continue;
             };
+
             let mut suspended = Placement { session: None, ..placement.clone() };
             suspended.observed.state = InstanceState::Lost;
             suspended.observed.message =
@@ -54,31 +57,38 @@ impl State {
         }
     }
 
+    /// Reports the node as lost, and leaves its session open.
     pub(super) fn defer_close(
         &mut self,
         id: SessionId,
         last_heartbeat: Option<Timestamp>,
         events: &mut Vec<Event>,
     ) -> Applied {
-        let mut closed = self.clone();
-        let mut of_close = Vec::new();
+        // The copy precedes the deferral, because the close of a deferred session does not report the loss again.
+        let mut simulated = self.clone();
+
         let session = self.sessions.get_mut(&id).ok_or(Refusal::NoSuchSession(id))?;
         if session.deferred_close.is_some() || session.contact == Contact::Restarted {
             return Ok(Effect::NONE);
         }
         session.deferred_close = Some(DeferredClose { since: self.now, is_cancelled: false });
+
         // Nothing is placed on the host, and nothing waits for a response from its agent.
         session.contact = Contact::Overdue;
         session.agent_gone = Some(self.now);
         session.agent_not_replicating = false;
         self.awaited_hosts.remove(&session.node);
-        closed.close_session(id, LostCause::Silent, last_heartbeat, &mut of_close);
-        closed.advance_replica_sets(&mut of_close);
-        self.failovers.open = closed.failovers.open;
-        of_close.retain(|event| {
+
+        // Of a real close, only the failover records and the events about the loss take effect.
+        let mut simulated_events = Vec::new();
+        simulated.close_session(id, LostCause::Silent, last_heartbeat, &mut simulated_events);
+        simulated.advance_replica_sets(&mut simulated_events);
+
+        self.failovers.open = simulated.failovers.open;
+        simulated_events.retain(|event| {
             matches!(event.kind, EventKind::NodeLost | EventKind::InstanceLost | EventKind::PrimaryLost)
         });
-        events.append(&mut of_close);
+        events.append(&mut simulated_events);
         Ok(Effect::TOPOLOGY)
     }
 
@@ -103,21 +113,27 @@ impl State {
     /// from the recorded state, so it also corrects a wrong mark. The exit of a primary has its own report.
     fn mark_killed_instances(&mut self, node: NodeId, lost: Timestamp) {
         let now = self.now;
-        let here = self.placements_on(node).filter_map(|(slot, placement)| {
-            Some((slot, placement, self.services.get(&slot.service)?.declaration_of(placement)))
-        });
-        let here: Vec<_> = here.collect();
+        let mut instances = Vec::new();
+        for (slot, placement) in self.placements_on(node) {
+            if let Some(service) = self.services.get(&slot.service) {
+                instances.push((slot, placement, service.declaration_of(placement)));
+            }
+        }
+
         // The session would have ended with the longest suspension, so that one has not expired.
-        let longest = here.iter().map(|(_, _, spec)| spec.suspension_limit()).max().unwrap_or_default();
+        let longest = instances.iter().map(|(_, _, spec)| spec.suspension_limit()).max().unwrap_or_default();
+
         let mut killed = Vec::new();
-        for (slot, placement, spec) in here {
+        for (slot, placement, spec) in instances {
             let limit = spec.suspension_limit();
             let has_expired = limit < longest && limit <= now.since(lost);
             let ends_with_lease = spec.on_quorum_loss == OnQuorumLoss::Stop && !spec.mode.is_promotable();
-            if has_expired && ends_with_lease && placement.is_running() && placement.observed.since <= lost {
+            let runs_since_before_loss = placement.is_running() && placement.observed.since <= lost;
+            if has_expired && ends_with_lease && runs_since_before_loss {
                 killed.push((slot.clone(), placement.generation));
             }
         }
+
         for (slot, generation) in killed {
             self.observed = self.revision;
             self.edit_placement(&slot, generation, |placement| {
@@ -132,22 +148,17 @@ impl State {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         let Some(deferred) = session.deferred_close.take() else { return };
         session.agent_gone = None;
+
         let node = session.node;
         self.mark_killed_instances(node, deferred.since);
         events.push(self.alive_event(node, id));
-        let here = self.placements_on(node).map(|(slot, placement)| Observation {
-            slot: slot.clone(),
-            node,
-            generation: placement.generation,
-            state: placement.observed.state,
-            restarts: placement.observed.restarts,
-            message: placement.observed.message.clone(),
-            restarted_for: None,
-            updated: placement.updated(),
-        });
-        for seen in here.collect::<Vec<_>>() {
+
+        let observations: Vec<_> =
+            self.placements_on(node).map(|(slot, placement)| last_observation(slot, placement)).collect();
+        for seen in observations {
             events.push(self.observation_event(&seen, seen.restarts));
             self.record_observation(&seen, events);
+
             if let Some(set) = self.replica_sets.get(&seen.slot.service)
                 && set.primary().is_some_and(|primary| primary.is_open && primary.session == id)
             {

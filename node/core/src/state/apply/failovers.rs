@@ -41,14 +41,18 @@ impl State {
     }
 
     fn lost_primary(&self, service: &ServiceName) -> Option<SlotId> {
-        let (slot, _) = self.failovers.open.range(SlotId { service: service.clone(), index: 0 }..).next()?;
+        let first_slot = SlotId { service: service.clone(), index: 0 };
+        let (slot, _) = self.failovers.open.range(first_slot..).next()?;
         (slot.service == *service).then(|| slot.clone())
     }
 
     pub(super) fn record_promotion(&mut self, service: &ServiceName, node: NodeId) {
         let to = self.node_name(node);
         let now = self.now;
-        if let Some(record) = self.lost_primary(service).and_then(|slot| self.open_record(&slot)) {
+
+        if let Some(slot) = self.lost_primary(service)
+            && let Some(record) = self.open_record(&slot)
+        {
             record.to = to;
             record.placed = Some(now);
             record.started = Some(now);
@@ -62,6 +66,8 @@ impl State {
         events: &mut Vec<Event>,
     ) {
         let now = self.now;
+
+        // `open_record` limits the record's times to the present before it is finished.
         if let Some(slot) = self.lost_primary(service)
             && self.open_record(&slot).is_some()
             && let Some(record) = self.failovers.finish(&slot, Some(now))
@@ -74,18 +80,17 @@ impl State {
         if !self.has_features(features::LEVEL_9_FAILOVER_RECORDS) || !self.wants(slot) {
             return;
         }
-        let (Some(service), Some(name)) = (self.services.get(&slot.service), self.node_name(from)) else {
-            return;
-        };
-        let runs_elsewhere = |p: &Placement| p.node != from && p.is_running();
+        let Some(service) = self.services.get(&slot.service) else { return };
+        let Some(name) = self.node_name(from) else { return };
+
+        let never_fails_over =
+            matches!(service.spec.mode, Mode::Everywhere | Mode::Job) || service.spec.pinned;
+        let runs_elsewhere = |placement: &Placement| placement.node != from && placement.is_running();
         let is_served = self.slots.get(slot).is_some_and(|slot| slot.placements.iter().any(runs_elsewhere));
-        if matches!(service.spec.mode, Mode::Everywhere | Mode::Job)
-            || service.spec.pinned
-            || is_served
-            || self.failovers.open.contains_key(slot)
-        {
+        if never_fails_over || is_served || self.failovers.open.contains_key(slot) {
             return;
         }
+
         let record = FailoverRecord {
             revision: self.revision,
             slot: slot.clone(),
@@ -109,9 +114,11 @@ impl State {
         self.failovers.open.get(slot)?;
         let now = self.now;
         let record = Arc::make_mut(self.failovers.open.get_mut(slot)?);
-        let optional =
+
+        record.detected = record.detected.min(now);
+        let optional_times =
             [&mut record.last_heartbeat, &mut record.placed, &mut record.started, &mut record.healthy];
-        for time in optional.into_iter().flatten().chain([&mut record.detected]) {
+        for time in optional_times.into_iter().flatten() {
             *time = now.min(*time);
         }
         Some(record)
@@ -120,6 +127,7 @@ impl State {
     pub(super) fn record_placement(&mut self, slot: &SlotId, node: NodeId) {
         let to = self.node_name(node);
         let now = self.now;
+
         if !self.replica_sets.contains_key(&slot.service)
             && let Some(record) = self.open_record(slot)
         {
@@ -131,45 +139,59 @@ impl State {
     }
 
     pub(super) fn record_observation(&mut self, seen: &Observation, events: &mut Vec<Event>) {
-        let is_up =
-            matches!(seen.state, InstanceState::Starting | InstanceState::Running | InstanceState::Unhealthy);
+        let is_running = seen.state == InstanceState::Running;
         let current = self.slots.get(&seen.slot).and_then(Slot::current);
-        if seen.state != InstanceState::Running && current.is_some_and(|p| p.generation == seen.generation) {
+        if !is_running && current.is_some_and(|placement| placement.generation == seen.generation) {
             self.reset_healthy(&seen.slot);
         }
-        if !is_up
-            || !self.failovers.open.contains_key(&seen.slot)
-            || self.replica_sets.contains_key(&seen.slot.service)
-        {
+
+        let is_up =
+            matches!(seen.state, InstanceState::Starting | InstanceState::Running | InstanceState::Unhealthy);
+        if !is_up || !self.failovers.open.contains_key(&seen.slot) {
             return;
         }
+        // The record of a promotable service follows its primary, not the reports of its instances.
+        if self.replica_sets.contains_key(&seen.slot.service) {
+            return;
+        }
+
         let placement = self.slots.get(&seen.slot).and_then(|slot| slot.placement(seen.generation));
-        let Some(placement) = placement.filter(|p| p.phase == Phase::Active) else { return };
-        let since = placement.since;
+        let Some(placement) = placement else { return };
+        if placement.phase != Phase::Active {
+            return;
+        }
+
+        let placed_at = placement.since;
         let running_since = placement.observed.since;
         let must_stay_up = self.has_features(features::LEVEL_14_STABLE_RECOVERIES) && self.has_crashed(seen);
         let to = self.node_name(seen.node);
         let now = self.now;
         let Some(record) = self.open_record(&seen.slot) else { return };
-        if to.as_ref() == Some(&record.from) && seen.generation.0 < record.revision.0 {
+
+        let is_original = to.as_ref() == Some(&record.from) && seen.generation.0 < record.revision.0;
+        if is_original {
             // The original instance has returned with its node (R13). It counts only if it is healthy before a replacement.
-            if seen.state != InstanceState::Running {
+            if !is_running {
                 return;
             }
-            record.to = to;
             record.placed = None;
             record.started = None;
         } else {
-            let started = record.started.filter(|_| record.to == to).unwrap_or(now);
             // A replacement may have been placed before the failure, for a planned move.
-            (record.to, record.placed, record.started) =
-                (to, Some(since.max(record.detected)), Some(started));
+            record.placed = Some(placed_at.max(record.detected));
+            if record.started.is_none() || record.to != to {
+                record.started = Some(now);
+            }
         }
-        if seen.state != InstanceState::Running {
+        record.to = to;
+
+        if !is_running {
             return;
         }
         if must_stay_up {
-            record.healthy = Some(running_since.max(record.started.unwrap_or(record.detected)).min(now));
+            // `finish_stable_failovers` ends the record if the instance stays healthy.
+            let started = record.started.unwrap_or(record.detected);
+            record.healthy = Some(running_since.max(started).min(now));
         } else if let Some(record) = self.failovers.finish(&seen.slot, Some(now)) {
             events.push(self.recovery_event(&record, seen.node));
         }
@@ -177,13 +199,12 @@ impl State {
 
     /// Whether the observed instance has crashed during its failover, or caused it by crashing.
     fn has_crashed(&self, seen: &Observation) -> bool {
-        let (Some(record), Some(slot)) = (self.failovers.open.get(&seen.slot), self.slots.get(&seen.slot))
-        else {
-            return false;
-        };
-        record.cause == FailoverCause::InstanceFailed
-            || (seen.restarts > 0 && seen.generation.0 >= record.revision.0)
-            || slot.failures.last().is_some_and(|failure| failure.at > record.detected)
+        let Some(record) = self.failovers.open.get(&seen.slot) else { return false };
+        let Some(slot) = self.slots.get(&seen.slot) else { return false };
+
+        let replacement_restarted = seen.restarts > 0 && seen.generation.0 >= record.revision.0;
+        let has_failed_since = slot.failures.last().is_some_and(|failure| failure.at > record.detected);
+        record.cause == FailoverCause::InstanceFailed || replacement_restarted || has_failed_since
     }
 
     /// Notes that an instance whose failover is still open is down again.
@@ -200,7 +221,8 @@ impl State {
     pub fn stable_failovers(&self, now: Timestamp) -> impl Iterator<Item = (&SlotId, NodeId)> {
         let healthy = self.failovers.open.iter().filter(|(_, record)| record.healthy.is_some());
         healthy.filter_map(move |(id, _)| {
-            let stable = self.slots.get(id)?.placements.iter().find(|p| p.has_run_for(STABLE_AFTER, now))?;
+            let slot = self.slots.get(id)?;
+            let stable = slot.placements.iter().find(|placement| placement.has_run_for(STABLE_AFTER, now))?;
             Some((id, stable.node))
         })
     }
@@ -208,6 +230,7 @@ impl State {
     pub(super) fn finish_stable_failovers(&mut self, events: &mut Vec<Event>) {
         let stable: Vec<_> =
             self.stable_failovers(self.now).map(|(slot, node)| (slot.clone(), node)).collect();
+
         for (slot, node) in stable {
             let healthy = self.open_record(&slot).and_then(|record| record.healthy);
             if let Some(record) = self.failovers.finish(&slot, healthy) {
@@ -218,8 +241,11 @@ impl State {
 
     fn recovery_event(&self, record: &FailoverRecord, node: NodeId) -> Event {
         let took_ms = record.duration().unwrap_or_default().as_millis();
-        let missed = record.rto.filter(|_| record.missed_rto());
-        let missed = missed.map(|rto| format!(", which exceeds its rto of {} ms", rto.as_millis()));
+        let missed = match record.rto {
+            Some(rto) if record.missed_rto() => format!(", which exceeds its rto of {} ms", rto.as_millis()),
+            Some(_) | None => String::new(),
+        };
+
         let slot = &record.slot;
         let name = self.name_of(node);
         let subject = if self.replica_sets.contains_key(&slot.service) {
@@ -227,7 +253,8 @@ impl State {
         } else {
             format!("instance {slot}")
         };
-        let message = format!("{subject} recovered on {name} in {took_ms} ms{}", missed.unwrap_or_default());
+
+        let message = format!("{subject} recovered on {name} in {took_ms} ms{missed}");
         self.instance_event(EventKind::InstanceRecovered, slot, node, message)
             .with("cause", record.cause.as_str())
             .with("from", &record.from)
@@ -248,6 +275,7 @@ impl State {
         if let Some(why) = self.drill_objection() {
             return Err(Refusal::Drill(why));
         }
+
         match command {
             DrillCommand::Node(session) => self.drill_node(*session, events),
             DrillCommand::Instance { slot, to } => self.drill_instance(slot, *to, events),
@@ -259,6 +287,7 @@ impl State {
         if let Some(why) = self.min_ready_obstacle_on(node, self.now) {
             return Err(Refusal::Drill(why));
         }
+
         self.failovers.drilled = Some((id, self.revision));
         let message = format!("drill: the voters ignore the heartbeats of node {}", self.name_of(node));
         events.push(self.node_event(EventKind::DrillStarted, node, message).with("session", id));
@@ -266,24 +295,32 @@ impl State {
     }
 
     fn drill_instance(&mut self, slot: &SlotId, to: NodeId, events: &mut Vec<Event>) -> Applied {
-        let running = self.slots.get(slot).filter(|slot| slot.placements.len() == 1).and_then(Slot::current);
-        let running = running.filter(|placement| placement.is_running() && placement.node != to);
         let is_bound = self.is_pinned(&slot.service)
             || matches!(
                 self.existing_service(&slot.service)?.spec.mode,
                 Mode::Everywhere | Mode::Promotable(_) | Mode::Job
             );
-        let Some((from, generation)) = running.filter(|_| !is_bound).map(|p| (p.node, p.generation)) else {
-            return Err(Refusal::Drill(format!("instance {slot} is not running, or cannot fail over")));
+        let only_placement =
+            self.slots.get(slot).filter(|slot| slot.placements.len() == 1).and_then(Slot::current);
+        let running = match only_placement {
+            Some(placement) if !is_bound && placement.is_running() && placement.node != to => placement,
+            Some(_) | None => {
+                return Err(Refusal::Drill(format!("instance {slot} is not running, or cannot fail over")));
+            }
         };
+        let from = running.node;
+        let generation = running.generation;
+
         let target = Target { node: to, session: self.existing_node(to)?.session };
         if target.session.is_none() {
             return Err(Refusal::Drill(format!("the target node {} is lost", self.name_of(to))));
         }
+
         self.revoke(slot, generation, Some(target), "a drill killed it", events)
             .map_err(|why| Refusal::Drill(why.into_owned()))?;
         let outage = Outage { cause: FailoverCause::Drill, drill: Some(self.revision), last_heartbeat: None };
         self.open_failover(slot, from, outage);
+
         let message = format!("drill: instance {slot} is killed on {}", self.name_of(from));
         events.push(self.instance_event(EventKind::DrillStarted, slot, from, message));
         Ok(Effect::TOPOLOGY)

@@ -13,7 +13,7 @@ use crate::state::fence::{
     DeviceConfig, FenceAttempt, FenceCommand, FenceDevice, FenceHold, FencePurpose, FenceRecord, FenceResult,
     KEPT_FENCES, MAX_FENCE_DEVICES, MAX_FENCE_MESSAGE_BYTES, Watchdog,
 };
-use crate::state::node::LostCause;
+use crate::state::node::{LostCause, Node};
 use crate::state::session::Session;
 use crate::time::Timestamp;
 
@@ -30,10 +30,13 @@ impl State {
                 Ok(Effect::TOPOLOGY)
             }
             FenceCommand::Begin { node, session, purpose, device, replaces } => {
-                let id = self.revision;
-                let since = self.now;
-                let device = device.clone();
-                let attempt = FenceAttempt { id, session: *session, purpose: *purpose, device, since };
+                let attempt = FenceAttempt {
+                    id: self.revision,
+                    session: *session,
+                    purpose: *purpose,
+                    device: device.clone(),
+                    since: self.now,
+                };
                 self.begin_fence(*node, attempt, *replaces, events)
             }
             FenceCommand::Finish { node, attempt, result, message, last_heartbeat } => {
@@ -56,6 +59,7 @@ impl State {
         if let Some(secret) = config.secrets.values().find(|name| !self.secrets.contains_key(*name)) {
             return Err(Refusal::NoSuchSecret(secret.clone()));
         }
+
         let change = match self.fencing.devices.get(&config.name) {
             Some(known) if known.config == *config => return Ok(Effect::NONE),
             Some(_) => "changed",
@@ -64,9 +68,14 @@ impl State {
             }
             None => "added",
         };
-        let tested = BTreeSet::new();
-        let refuted = BTreeSet::new();
-        let device = FenceDevice { config: config.clone(), revision: self.revision, tested, refuted };
+
+        // R20: changing a device voids its tests.
+        let device = FenceDevice {
+            config: config.clone(),
+            revision: self.revision,
+            tested: BTreeSet::new(),
+            refuted: BTreeSet::new(),
+        };
         self.fencing.devices.insert(config.name.clone(), Arc::new(device));
         events.push(self.device_event(&config.name, change));
         Ok(Effect::TOPOLOGY)
@@ -85,44 +94,62 @@ impl State {
         events: &mut Vec<Event>,
     ) -> Applied {
         let node = self.existing_node(id)?;
-        let device = match &attempt.device {
-            Some(name) => {
-                Some(self.fencing.devices.get(name).ok_or_else(|| Refusal::NoSuchFenceDevice(name.clone()))?)
-            }
-            None => None,
-        };
-        let is_confirm = attempt.purpose == FencePurpose::Confirm;
-        let is_automatic = attempt.purpose == FencePurpose::Automatic;
-        let objection = match device {
-            _ if self.fencing.attempts.get(&id).map(|known| known.id) != replaces => {
-                Some("another fence is in progress")
-            }
-            _ if attempt.session != node.session && !(is_confirm && attempt.session.is_none()) => {
-                Some("its session has changed; try again")
-            }
-            _ if device.is_none() != is_confirm => Some("every fence except a confirmation needs a device"),
-            Some(device) if !device.config.plugs.contains_key(&node.name) => {
-                Some("the device does not name this node")
-            }
-            _ if attempt.purpose == FencePurpose::Test && node.session.is_none() => {
-                Some("a test needs a host that sends heartbeats")
-            }
-            _ if is_automatic => self.automatic_fence_obstacle(id, self.now),
-            _ => None,
-        };
-        if let Some(why) = objection {
-            return Err(Refusal::Fence { node: node.name.clone(), why: why.to_owned() });
-        }
+        self.check_fence_attempt(node, &attempt, replaces)?;
+
         let message = format!("a fence of node {} began ({})", node.name, attempt.purpose.as_str());
         events.push(fence_fields(self.node_event(EventKind::FenceStarted, id, message), &attempt));
         self.fencing.attempts.insert(id, attempt);
         Ok(Effect::TOPOLOGY)
     }
 
+    /// R20: checks that an attempt may begin. `replaces` must name the attempt in progress, if there is one.
+    fn check_fence_attempt(
+        &self,
+        node: &Node,
+        attempt: &FenceAttempt,
+        replaces: Option<Revision>,
+    ) -> Result<(), Refusal> {
+        let refuse = |why: &str| Err(Refusal::Fence { node: node.name.clone(), why: why.to_owned() });
+        let device = match &attempt.device {
+            Some(name) => {
+                Some(self.fencing.devices.get(name).ok_or_else(|| Refusal::NoSuchFenceDevice(name.clone()))?)
+            }
+            None => None,
+        };
+
+        let in_progress = self.fencing.attempts.get(&node.id).map(|known| known.id);
+        if in_progress != replaces {
+            return refuse("another fence is in progress");
+        }
+
+        let is_confirmation = attempt.purpose == FencePurpose::Confirm;
+        let confirms_no_session = is_confirmation && attempt.session.is_none();
+        if attempt.session != node.session && !confirms_no_session {
+            return refuse("its session has changed; try again");
+        }
+
+        if device.is_none() != is_confirmation {
+            return refuse("every fence except a confirmation needs a device");
+        }
+        if device.is_some_and(|device| !device.config.plugs.contains_key(&node.name)) {
+            return refuse("the device does not name this node");
+        }
+
+        if attempt.purpose == FencePurpose::Test && node.session.is_none() {
+            return refuse("a test needs a host that sends heartbeats");
+        }
+        if attempt.purpose == FencePurpose::Automatic
+            && let Some(why) = self.automatic_fence_obstacle(node.id, self.now)
+        {
+            return refuse(why);
+        }
+        Ok(())
+    }
+
     fn finish_fence(
         &mut self,
         id: NodeId,
-        attempt: Revision,
+        attempt_id: Revision,
         result: FenceResult,
         message: &str,
         last_heartbeat: Option<Timestamp>,
@@ -132,44 +159,57 @@ impl State {
         if message.len() > MAX_FENCE_MESSAGE_BYTES {
             return Err(TOO_LONG);
         }
-        let Some(attempt) = self.fencing.attempts.get(&id).filter(|known| known.id == attempt).cloned()
-        else {
-            return Err(Refusal::Fence {
-                node: name,
-                why: format!("attempt {attempt} is no longer in progress"),
-            });
+
+        // R20: only the result of the attempt in progress counts.
+        let in_progress = self.fencing.attempts.get(&id).filter(|known| known.id == attempt_id);
+        let Some(attempt) = in_progress.cloned() else {
+            let why = format!("attempt {attempt_id} is no longer in progress");
+            return Err(Refusal::Fence { node: name, why });
         };
         self.fencing.attempts.remove(&id);
+
         let detail = if message.is_empty() { String::new() } else { format!(": {message}") };
         let text =
             format!("the fence of node {name} ({}): {}{detail}", attempt.purpose.as_str(), result.as_str());
-        events.push(
-            fence_fields(self.node_event(EventKind::FenceFinished, id, text), &attempt)
-                .with("result", result.as_str()),
-        );
+        let event = fence_fields(self.node_event(EventKind::FenceFinished, id, text), &attempt);
+        events.push(event.with("result", result.as_str()));
+
+        // The device is rated first, so a test that has just passed already proves that the host is off.
         let device = self.rate_device(id, &attempt, result);
         let is_evidence = result == FenceResult::Succeeded && attempt.purpose != FencePurpose::Unfence;
-        let is_off = is_evidence
-            && (attempt.purpose == FencePurpose::Confirm
-                || device.as_ref().is_some_and(|d| d.proves_off(id)));
-        let closed = attempt.session.filter(|session| is_off && self.sessions.contains_key(session));
-        if let Some(session) = closed {
+        let device_proves_off = device.as_ref().is_some_and(|device| device.proves_off(id));
+        let is_off = is_evidence && (attempt.purpose == FencePurpose::Confirm || device_proves_off);
+
+        let mut closed_session = false;
+        if is_off
+            && let Some(session) = attempt.session
+            && self.sessions.contains_key(&session)
+        {
             self.close_session(session, LostCause::PoweredOff, last_heartbeat, events);
+            closed_session = true;
         }
-        // A confirmation that names no session says nothing about one that was closed after it began.
-        let is_covered = |hold: &FenceHold| {
-            attempt.session.is_some() || attempt.device.is_some() || hold.since < attempt.since
+
+        let releases = |hold: &FenceHold| {
+            // A confirmation that names no session says nothing about one that was closed after it began.
+            let is_covered =
+                attempt.session.is_some() || attempt.device.is_some() || hold.since < attempt.since;
+            // After a test, access to the storage is restored at once, so the test is no evidence for a held slot.
+            let device_satisfies = attempt.purpose != FencePurpose::Test
+                && device.as_ref().is_some_and(|device| device.satisfies(id, hold.fence));
+
+            is_evidence && hold.node == id && is_covered && (is_off || device_satisfies)
         };
-        // After a test, access to the storage is restored at once, so the test is no evidence for a held slot.
-        let lasting = device.as_ref().filter(|_| attempt.purpose != FencePurpose::Test);
-        let frees = |hold: &FenceHold| is_off || lasting.is_some_and(|d| d.satisfies(id, hold.fence));
-        let releases = |hold: &FenceHold| is_evidence && hold.node == id && is_covered(hold) && frees(hold);
         let released = self.release_holds(releases, "its previous host was fenced", events);
-        let finished = self.now;
-        let message = message.to_owned();
-        let closed_session = closed.is_some();
-        let record = FenceRecord { node: name, attempt, finished, result, message, closed_session, released };
-        self.fencing.history.push_back(Arc::new(record));
+
+        self.fencing.history.push_back(Arc::new(FenceRecord {
+            node: name,
+            attempt,
+            finished: self.now,
+            result,
+            message: message.to_owned(),
+            closed_session,
+            released,
+        }));
         if self.fencing.history.len() > KEPT_FENCES {
             self.fencing.history.pop_front();
         }
@@ -183,11 +223,12 @@ impl State {
         attempt: &FenceAttempt,
         result: FenceResult,
     ) -> Option<Arc<FenceDevice>> {
-        let device = self
-            .fencing
-            .devices
-            .get_mut(attempt.device.as_ref()?)
-            .filter(|device| device.revision < attempt.id)?;
+        let name = attempt.device.as_ref()?;
+        let device = self.fencing.devices.get_mut(name)?;
+        if device.revision >= attempt.id {
+            return None;
+        }
+
         let rated = Arc::make_mut(device);
         match (result, attempt.purpose) {
             (FenceResult::Succeeded, FencePurpose::Test) => {
@@ -208,14 +249,14 @@ impl State {
         if watchdog.identity.len() > MAX_FENCE_MESSAGE_BYTES {
             return Err(TOO_LONG);
         }
-        let session = self
-            .sessions
-            .get_mut(&id)
-            .filter(|session| session.node == node)
-            .ok_or(Refusal::NoSuchSession(id))?;
-        if session.watchdog.as_ref().map_or(0, |known| known.timeout_ms) >= watchdog.timeout_ms {
+
+        let session = self.sessions.get_mut(&id).filter(|session| session.node == node);
+        let session = session.ok_or(Refusal::NoSuchSession(id))?;
+        let known_timeout_ms = session.watchdog.as_ref().map_or(0, |known| known.timeout_ms);
+        if known_timeout_ms >= watchdog.timeout_ms {
             return Ok(Effect::NONE);
         }
+
         session.watchdog = Some(watchdog.clone());
         Ok(Effect::TOPOLOGY)
     }
@@ -228,15 +269,17 @@ impl State {
         fence: Fence,
         events: &mut Vec<Event>,
     ) {
-        let watchdog = session.watchdog.as_ref().filter(|_| fence == Fence::Watchdog);
-        let watchdog_ms = watchdog.map(|watchdog| watchdog.timeout_ms);
+        // R22: the expiry of the watchdog releases only a slot that relies on it.
+        let watchdog_ms = match &session.watchdog {
+            Some(watchdog) if fence == Fence::Watchdog => Some(watchdog.timeout_ms),
+            Some(_) | None => None,
+        };
         let hold = FenceHold { node: session.node, session: session.id, fence, since: self.now, watchdog_ms };
         self.fencing.holds.insert(slot.clone(), hold);
+
         let message = format!("instance {slot} {}", self.describe_hold(&hold));
-        events.push(
-            self.instance_event(EventKind::FenceAwaited, slot, session.node, message)
-                .with("fence", fence.as_str()),
-        );
+        let event = self.instance_event(EventKind::FenceAwaited, slot, session.node, message);
+        events.push(event.with("fence", fence.as_str()));
     }
 
     pub(super) fn release_holds_of(&mut self, node: NodeId, why: &str, events: &mut Vec<Event>) {
@@ -264,6 +307,7 @@ impl State {
     pub(super) fn forget_fencing_of(&mut self, node: NodeId, events: &mut Vec<Event>) {
         self.release_holds_of(node, "its previous host is off and was removed", events);
         self.fencing.attempts.remove(&node);
+
         for (name, device) in &self.fencing.devices.clone() {
             if device.tested.contains(&node) || device.refuted.contains(&node) {
                 let mut device = FenceDevice::clone(device);

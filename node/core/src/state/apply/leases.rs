@@ -43,15 +43,20 @@ impl State {
         heard: &[SessionId],
         events: &mut Vec<Event>,
     ) -> Effect {
-        let overdue = overdue.iter().map(|id| (id, Contact::Overdue));
         let mut effect = Effect::NONE;
-        for (id, contact) in overdue.chain(heard.iter().map(|id| (id, Contact::Heard))) {
-            if let Some(session) = self.sessions.get_mut(id)
-                && (session.contact == Contact::Heard) != (contact == Contact::Heard)
-            {
-                session.contact = contact;
-                self.report_return(*id, events);
-                effect = Effect::TOPOLOGY;
+
+        for (ids, contact) in [(overdue, Contact::Overdue), (heard, Contact::Heard)] {
+            for id in ids {
+                let Some(session) = self.sessions.get_mut(id) else { continue };
+
+                // The session of a restarted host (R26) already counts as overdue, and keeps its mark.
+                let was_heard = session.contact == Contact::Heard;
+                let is_heard = contact == Contact::Heard;
+                if was_heard != is_heard {
+                    session.contact = contact;
+                    self.report_return(*id, events);
+                    effect = Effect::TOPOLOGY;
+                }
             }
         }
         effect
@@ -68,11 +73,15 @@ impl State {
         let epoch = Epoch(self.revision.0);
         let session = self.sessions.get_mut(&id).filter(|session| session.node == node);
         let session = session.ok_or(Refusal::NoSuchSession(id))?;
+
+        // Only the proven exit of the previous guard shortens a lease: the report alone may come from a clone.
         let terms = session.current_terms();
         let shortens = guard_exited && terms.may_exceed_ttl();
-        if session.contact == Contact::Heard || (session.contact == Contact::Restarted && !shortens) {
+        let is_repeated = session.contact == Contact::Restarted && !shortens;
+        if session.contact == Contact::Heard || is_repeated {
             return Ok(Effect::NONE);
         }
+
         session.contact = Contact::Restarted;
         if shortens {
             session.terms = Some(Terms { epoch, ..Terms::initial(terms.timing) });
@@ -98,6 +107,7 @@ impl State {
         let session = self.sessions.get_mut(&id).filter(|session| session.node == node);
         let session = session.ok_or(Refusal::NoSuchSession(id))?;
         session.last_suspension = Some(Suspension { ended, duration_ms });
+
         let length = match duration_ms / 1000 {
             0 => format!("{duration_ms} ms"),
             seconds => format!("{seconds}.{} s", duration_ms % 1000 / 100),
@@ -109,21 +119,27 @@ impl State {
     }
 
     fn start_pause(&mut self, length_ms: u32, reason: &str, events: &mut Vec<Event>) -> Applied {
-        let objection = match length_ms {
-            0 => Some("its length is zero"),
-            _ if length_ms > MAX_LEASE_MS => Some("the maximum length is one hour; pause again to extend it"),
-            _ if reason.len() > MAX_REASON_BYTES => Some("the reason is longer than 256 bytes"),
-            _ if self.membership.is_joint() => Some("the voters are changing; try again in a few seconds"),
-            _ => None,
-        };
-        if let Some(why) = objection {
-            return Err(Refusal::Pause(why.to_owned()));
+        let refuse = |why: &str| Err(Refusal::Pause(why.to_owned()));
+        if length_ms == 0 {
+            return refuse("its length is zero");
         }
+        if length_ms > MAX_LEASE_MS {
+            return refuse("the maximum length is one hour; pause again to extend it");
+        }
+        if reason.len() > MAX_REASON_BYTES {
+            return refuse("the reason is longer than 256 bytes");
+        }
+        if self.membership.is_joint() {
+            return refuse("the voters are changing; try again in a few seconds");
+        }
+
         let length = std::time::Duration::from_millis(length_ms.into());
         let window = PauseWindow { until: self.now.plus(length), length_ms };
+        // A pause that is extended keeps its start.
         let since = self.pause.as_ref().map_or(self.now, |pause| pause.since);
         self.pause = Some(Pause { since, window, reason: reason.to_owned() });
         self.raise_all_epochs();
+
         let why = if reason.is_empty() { String::new() } else { format!(": {reason}") };
         let event =
             self.event(EventKind::ClusterPaused, format!("the cluster is paused for {}{why}", span(length)));
@@ -132,18 +148,27 @@ impl State {
     }
 
     fn resume(&mut self, expired: Option<Timestamp>, events: &mut Vec<Event>) -> Effect {
-        if self.pause.take_if(|pause| expired.is_none_or(|until| until == pause.window.until)).is_none() {
+        let Some(pause) = &self.pause else { return Effect::NONE };
+
+        // The pause may have been extended since the leader saw it expire.
+        if expired.is_some_and(|until| until != pause.window.until) {
             return Effect::NONE;
         }
+
+        self.pause = None;
         self.raise_all_epochs();
-        let (cause, how) = if expired.is_some() { ("expired", "expired") } else { ("operator", "was ended") };
+
+        let cause = if expired.is_some() { "expired" } else { "operator" };
+        let how = if expired.is_some() { "expired" } else { "was ended" };
         events.push(self.event(EventKind::ClusterResumed, format!("the pause {how}")).with("cause", cause));
         Effect::TOPOLOGY
     }
 
     fn retime(&mut self, sessions: &[SessionId], events: &mut Vec<Event>) -> Effect {
-        let Some(cluster) = self.cluster.as_ref().map(|cluster| cluster.timing) else { return Effect::NONE };
-        let timing = LeaseTiming::from(cluster);
+        let Some(cluster) = &self.cluster else { return Effect::NONE };
+        let cluster_timing = cluster.timing;
+        let timing = LeaseTiming::from(cluster_timing);
+
         let mut changed = 0_usize;
         for id in sessions {
             if self.sessions.get(id).is_some_and(|session| session.current_terms().timing != timing) {
@@ -154,18 +179,21 @@ impl State {
         if changed == 0 {
             return Effect::NONE;
         }
-        let message =
-            format!("{changed} of {} open sessions changed to the timing {cluster}", self.sessions.len());
+
+        let open = self.sessions.len();
+        let message = format!("{changed} of {open} open sessions changed to the timing {cluster_timing}");
         events.push(self.event(EventKind::LeasesChanged, message).with("lease_ttl_ms", timing.ttl_ms));
         Effect::TOPOLOGY
     }
 
+    /// R15: lowers the bound of each session whose guard has confirmed the current epoch.
     fn settle(&mut self, confirmed: &[(SessionId, Epoch)]) -> Effect {
         let mut effect = Effect::NONE;
+
         for (id, epoch) in confirmed {
-            let terms =
-                self.sessions.get(id).and_then(|session| session.terms).filter(|terms| !terms.is_settled());
-            if let Some(settled) = terms.and_then(|terms| terms.settled::<Sound>(*epoch))
+            if let Some(terms) = self.sessions.get(id).and_then(|session| session.terms)
+                && !terms.is_settled()
+                && let Some(settled) = terms.settled::<Sound>(*epoch)
                 && let Some(session) = self.sessions.get_mut(id)
             {
                 session.terms = Some(settled);

@@ -17,6 +17,7 @@ impl State {
         if !self.has_features(features::LEVEL_4_TASK_OPTIONS) {
             return self.declare(spec, None);
         }
+
         if let Some(service) = self.services.get_mut(&spec.name).map(Arc::make_mut) {
             service.spec = Arc::new(spec);
             service.declared = at;
@@ -42,6 +43,7 @@ impl State {
         if service.made() == made {
             return Ok(Effect::NONE);
         }
+
         let place = service.former.iter().rposition(|former| former.made == made);
         let place = place.ok_or_else(|| Refusal::NothingToRollBack(name.clone()))?;
         self.bring_back(name, place, events)
@@ -51,13 +53,16 @@ impl State {
     fn restore_pins(&mut self, name: &ServiceName, pins: Pins) {
         let at = self.revision;
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return };
+
         for (image, digest) in pins {
-            if service.pins.insert(image, digest.clone()).is_some_and(|other| other != digest) {
+            let replaced = service.pins.insert(image, digest.clone());
+            if replaced.is_some_and(|other| other != digest) {
                 service.rollout = at;
             }
         }
     }
 
+    /// Makes the former spec at the index `place` the current one.
     pub(super) fn bring_back(
         &mut self,
         name: &ServiceName,
@@ -68,37 +73,47 @@ impl State {
         let Some(target) = service.former.get(place).cloned() else {
             return Err(Refusal::NothingToRollBack(name.clone()));
         };
+
         if service.spec.pinned && !target.spec.pinned {
             let why = "the previous spec is not pinned, so its instances could leave their data; apply a service file instead";
             return Err(Refusal::InvalidService { service: name.clone(), why: why.to_owned() });
         }
-        // A rollback must not hand the service to an earlier owner.
-        let spec = ServiceSpec { labels: service.spec.labels.clone(), ..(*target.spec).clone() };
         self.check_mode_change(&target.spec)?;
         super::services::check_min_ready(&self.with_present_count(&target.spec))?;
         self.check_secrets(&target.spec)?;
         self.check_conflicts(std::slice::from_ref(&target.spec))?;
+
+        // A rollback must not hand the service to an earlier owner.
+        let spec = ServiceSpec { labels: service.spec.labels.clone(), ..(*target.spec).clone() };
         let runs_since = self.runs_since(&target.spec);
+
         self.existing_service_mut(name)?.former.remove(place);
         if self.existing_service(name)?.spec.needs_rollout(&spec) {
             self.pause_followers(name, events);
         }
         self.declare(spec, runs_since);
         self.restore_pins(name, target.pins);
+
         let mut message = format!("service {name} was rolled back to its previous version");
         if self.has_features(features::LEVEL_4_TASK_OPTIONS) {
             let service = self.existing_service_mut(name)?;
             // A rollback needs no approval.
             service.progress.approved = true;
+
+            // Older agents did not record the revision that created a spec.
             if target.made.0 > 0 {
                 service.made = target.made;
                 message = format!("service {name} was rolled back to revision {}", target.made);
             }
+
             if !target.left {
                 // Mark all newer specs as rolled back, including the one that was current until now.
-                service.former.iter_mut().skip(place).for_each(|former| former.left = true);
+                for newer in service.former.iter_mut().skip(place) {
+                    newer.left = true;
+                }
             }
         }
+
         events.push(self.service_event(EventKind::ServiceRolledBack, name, message));
         Ok(Effect::TOPOLOGY)
     }

@@ -17,11 +17,14 @@ impl State {
         if voting == self.voting {
             return Ok(Effect::NONE);
         }
+
+        // The checks run on a copy, so that a refused command changes nothing.
         let after = Self { voting, ..self.clone() };
         after.check_pins()?;
         if let VotingCommand::Pin { node, pin: Some(Pin::NonVoter) } = command {
             after.check_replacement(node)?;
         }
+
         self.voting = after.voting;
         events.push(event);
         Ok(Effect::CHANGED)
@@ -31,6 +34,7 @@ impl State {
         if !count.is_valid() {
             return Err(Refusal::Voting(format!("{count} is not one of auto, 1, 3, 5 and 7")));
         }
+
         let event = self.event(EventKind::VotingChanged, format!("the number of voters was set to {count}"));
         Ok((Voting { count: Some(count), ..self.voting.clone() }, event.with("voters", count)))
     }
@@ -43,12 +47,17 @@ impl State {
                 node.name
             )));
         }
+
         let mut voting = self.voting.clone();
         match pin {
             Some(pin) => voting.pins.insert(id, pin),
             None => voting.pins.remove(&id),
         };
-        let change = pin.map_or_else(|| "unpinned".to_owned(), |pin| format!("pinned as a {}", pin.as_str()));
+
+        let change = match pin {
+            Some(pin) => format!("pinned as a {}", pin.as_str()),
+            None => "unpinned".to_owned(),
+        };
         let event = self.node_event(EventKind::VotingChanged, id, format!("node {} was {change}", node.name));
         Ok((voting, event.with("pin", pin.map_or("none", Pin::as_str))))
     }
@@ -60,6 +69,7 @@ impl State {
         if names.len() <= target {
             return Ok(());
         }
+
         Err(Refusal::Voting(format!(
             "{} nodes would be pinned as voters ({}), but the number of voters would be {target}; unpin a node, or set more voters",
             names.len(),
@@ -73,6 +83,7 @@ impl State {
         if !self.membership.contains(demoted) || eligible >= needed {
             return Ok(());
         }
+
         Err(Refusal::Voting(format!(
             "no other node can take the vote of {}; join another host, or set fewer voters first",
             self.name_of(demoted)

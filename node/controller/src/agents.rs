@@ -49,37 +49,52 @@ enum Agent {
 impl Controller {
     pub(super) fn look_after_agents(&self, leading: &mut Leading, state: &State, healths: &Healths) {
         let at = clock::monotonic();
+
         // A pause stops no service, whatever happens to its agent. After an outage of all agents, the voter processes report
         // long absences to the first leader, while the other agents are still starting.
         let waits = state.pause.is_some() || at - leading.since < AGENT_GRACE;
         let due = if waits { BTreeSet::new() } else { to_release(state, healths) };
         leading.released = self.releasable(&mut leading.replaceable, state, due);
+
         // An agent that has just returned gets time to find the other nodes.
         let is_there = |node: NodeId| {
             let health = state.session_of(node).and_then(|session| healths.get(&session.id));
             health.is_some_and(|health| matches!(health.agent, AgentHeard::Present))
         };
         let timing = state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing);
+
+        // Members of Raft that do not respond.
         leading.out_of_reach.look(at, timing, || {
             let raft = self.raft.status();
             leading.progress.observe(at, raft.last_log_index, &raft.matched);
+
             let mut others = raft.since_ack;
             others.retain(|id, _| *id != self.me.0 && is_there(NodeId(*id)));
             others
         });
         let mut not_replicating = leading.out_of_reach.by_now(at, timing);
         let mut silent = leading.out_of_reach.silent();
+
+        // Nodes that respond, but do not store new entries.
         let stalled = leading.progress.stalled(at, scaled(OUT_OF_REACH, timing));
         not_replicating.extend(&stalled);
         self.stalled.send_replace(stalled);
-        not_replicating
-            .extend(state.nodes.values().filter(|node| node.report.stops_the_log()).map(|node| node.id));
+        for node in state.nodes.values() {
+            if node.report.stops_the_log() {
+                not_replicating.insert(node.id);
+            }
+        }
+
+        // Nodes outside Raft that follow no member.
         for missed in leading.followed.missed(at, state, is_there) {
             silent.insert(missed.node);
-            not_replicating.extend(missed.is_not_replicating.then_some(missed.node));
+            if missed.is_not_replicating {
+                not_replicating.insert(missed.node);
+            }
         }
-        for (session, agent) in leading.noted.now_due(at, to_note(state, healths, &not_replicating, &silent))
-        {
+
+        let notes = to_note(state, healths, &not_replicating, &silent);
+        for (session, agent) in leading.noted.now_due(at, notes) {
             let gone = agent != Agent::There;
             let not_replicating = agent == Agent::NotReplicating;
             self.propose(Proposed::Agent(session), Command::NoteAgent { session, gone, not_replicating });
@@ -112,11 +127,16 @@ impl OutOfReach {
             return;
         }
         self.looked = Some(at);
+
         let limit = scaled(SILENT_AFTER, timing);
-        let silent = since_ack().into_iter().filter(|(_, age)| age.is_none_or(|age| age >= limit));
-        // A member that has never responded to this leader counts as silent since the first check.
-        let since = |id: &NodeId| self.since.get(id).copied().unwrap_or(at);
-        self.since = silent.map(|(id, _)| NodeId(id)).map(|id| (id, since(&id))).collect();
+        let previous = std::mem::take(&mut self.since);
+        for (id, age) in since_ack() {
+            // A member that has never responded to this leader counts as silent since the first check.
+            if age.is_none_or(|age| age >= limit) {
+                let node = NodeId(id);
+                self.since.insert(node, previous.get(&node).copied().unwrap_or(at));
+            }
+        }
     }
 
     /// The members that are not responding, however briefly.
@@ -124,6 +144,7 @@ impl OutOfReach {
         self.since.keys().copied().collect()
     }
 
+    /// The members that have been silent for so long that they are assumed not to follow the log.
     fn by_now(&self, at: Instant, timing: Timing) -> BTreeSet<NodeId> {
         let is_long = |since: Instant| at.saturating_duration_since(since) >= scaled(OUT_OF_REACH, timing);
         self.since.iter().filter(|(_, since)| is_long(**since)).map(|(id, _)| *id).collect()
@@ -138,17 +159,15 @@ impl Noted {
     /// Returns the notes to propose now. Each is proposed again after a pause, until it is applied.
     fn now_due(&mut self, at: Instant, notes: Vec<Note>) -> Vec<Note> {
         self.0.retain(|_, proposed| at - *proposed < PROPOSAL_REPEAT);
-        notes.into_iter().filter(|note| self.is_due(at, *note)).collect()
-    }
 
-    fn is_due(&mut self, at: Instant, note: Note) -> bool {
-        match self.0.entry(note) {
-            Entry::Vacant(free) => {
+        let mut due = Vec::new();
+        for note in notes {
+            if let Entry::Vacant(free) = self.0.entry(note) {
                 free.insert(at);
-                true
+                due.push(note);
             }
-            Entry::Occupied(_) => false,
         }
+        due
     }
 }
 
@@ -165,22 +184,30 @@ fn to_note(
     // Below that feature level, the state does not distinguish the two.
     let not_replicating_note =
         if state.has_features(features::LEVEL_5_HOST_PROBES) { Agent::NotReplicating } else { Agent::Gone };
-    let news = state.live_sessions().filter_map(|session| {
-        let health = healths.get(&session.id).filter(|health| is_heard(health))?;
+
+    let mut notes = Vec::new();
+    for session in state.live_sessions() {
+        let Some(health) = healths.get(&session.id) else { continue };
+        if !is_heard(health) {
+            continue;
+        }
+
         let agent = match health.agent {
             AgentHeard::Present if not_replicating.contains(&session.node) => not_replicating_note,
             // A new leader has not heard from any node yet. The previous leader's note stands until the node responds.
-            AgentHeard::Present if session.agent_gone.is_some() && silent.contains(&session.node) => {
-                return None;
-            }
+            AgentHeard::Present if session.agent_gone.is_some() && silent.contains(&session.node) => continue,
             AgentHeard::Present => Agent::There,
             AgentHeard::Absent(time) if time >= AGENT_MISSED => Agent::Gone,
-            AgentHeard::Absent(_) | AgentHeard::Nothing => return None,
+            AgentHeard::Absent(_) | AgentHeard::Nothing => continue,
         };
+
         // An existing note is always withdrawn, because an agent that does not know the command has already encountered it.
-        (agent != noted(session) && (is_understood || agent == Agent::There)).then_some((session.id, agent))
-    });
-    news.collect()
+        let may_propose = is_understood || agent == Agent::There;
+        if may_propose && agent != noted(session) {
+            notes.push((session.id, agent));
+        }
+    }
+    notes
 }
 
 fn noted(session: &Session) -> Agent {
@@ -200,23 +227,33 @@ fn is_heard(health: &SessionHealth) -> bool {
 /// agent can take over. If more than half of all hosts are lost or have no agent, the cause is a bad rollout or the network, and
 /// everything is left running (LEASES.md, 'Agent gone').
 fn to_release(state: &State, healths: &BTreeMap<SessionId, SessionHealth>) -> BTreeSet<SessionId> {
-    let health = |node: &Node| node.session.and_then(|session| healths.get(&session));
+    let has_joined = |node: &&Node| node.lost.is_none_or(|lost| lost.cause != LostCause::Joining);
+    let hosts = || state.nodes.values().filter(has_joined);
+
+    let health_of = |node: &Node| node.session.and_then(|session| healths.get(&session));
     let is_noted =
         |node: &Node| state.session_of(node.id).is_some_and(|session| session.agent_gone.is_some());
-    let is_well = |node: &&Node| health(node).is_some_and(has_agent) && !is_noted(node);
-    let known = || state.nodes.values().filter(|n| n.lost.is_none_or(|l| l.cause != LostCause::Joining));
-    let all = known().count();
-    let well = known().filter(is_well).count();
-    let missing = all - well;
-    let takes_over = |n: &Node| !n.cordoned && !n.maintenance && n.drain.is_none() && n.role != Role::Witness;
-    if (missing >= 2 && 2 * missing > all) || !known().filter(is_well).any(takes_over) {
+    let is_well = |node: &&Node| health_of(node).is_some_and(has_agent) && !is_noted(node);
+
+    let host_count = hosts().count();
+    let missing = host_count - hosts().filter(is_well).count();
+    if missing >= 2 && 2 * missing > host_count {
         return BTreeSet::new();
     }
-    let is_due = |node: &&Node| {
-        let absent = |h: &SessionHealth| matches!(h.agent, AgentHeard::Absent(time) if time >= AGENT_GRACE);
-        !node.maintenance && health(node).is_some_and(|h| !h.overdue && absent(h))
+
+    let can_take_over = |node: &Node| {
+        !node.cordoned && !node.maintenance && node.drain.is_none() && node.role != Role::Witness
     };
-    known().filter(is_due).filter_map(|node| node.session).collect()
+    if !hosts().filter(is_well).any(can_take_over) {
+        return BTreeSet::new();
+    }
+
+    let is_due = |node: &&Node| {
+        let Some(health) = health_of(node) else { return false };
+        let is_long_absent = matches!(health.agent, AgentHeard::Absent(time) if time >= AGENT_GRACE);
+        !node.maintenance && !health.overdue && is_long_absent
+    };
+    hosts().filter(is_due).filter_map(|node| node.session).collect()
 }
 
 /// Whether the host's guard and agent are known to be running.

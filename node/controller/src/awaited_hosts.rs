@@ -21,9 +21,11 @@ impl Controller {
     /// the other hosts have new sessions, so the detector's evidence of an outage also starts the wait.
     pub(super) async fn await_hosts_after_outage(&self, state: &State, follows_outage: bool) {
         let Some(cluster) = &state.cluster else { return };
+
         let limit = Duration::from_millis(cluster.timing.heartbeat_ms.into()) * SILENT_INTERVALS;
         let is_silent = self.lease_voter.since_last_ack().is_none_or(|age| age >= limit);
         let is_awaited = state.live_sessions().all(|session| state.awaited_hosts.contains(&session.node));
+
         if (is_silent || follows_outage)
             && !is_awaited
             && state.has_features(features::LEVEL_14_AWAITED_HOSTS)
@@ -37,9 +39,13 @@ impl Controller {
     /// Ends the wait once it has lasted for [`AWAIT_HOSTS_FOR`] under this leader.
     pub(super) fn stop_awaiting_hosts(&self, leading: &mut Leading, state: &State) {
         let now = clock::monotonic();
-        leading.awaiting_since =
-            (!state.awaited_hosts.is_empty()).then(|| leading.awaiting_since.unwrap_or(now));
-        if leading.awaiting_since.is_some_and(|since| now - since >= AWAIT_HOSTS_FOR)
+        if state.awaited_hosts.is_empty() {
+            leading.awaiting_since = None;
+            return;
+        }
+
+        let since = *leading.awaiting_since.get_or_insert(now);
+        if now - since >= AWAIT_HOSTS_FOR
             && leading.proposed.is_due(now, Proposed::AwaitHosts, PROPOSAL_REPEAT)
         {
             self.propose(Proposed::AwaitHosts, Command::Lease(LeaseCommand::AwaitHosts(false)));

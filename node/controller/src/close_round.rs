@@ -39,10 +39,16 @@ impl Controller {
             if requests.is_empty() {
                 break;
             }
-            let closes = requests.into_iter().filter_map(|request| self.carry_out(leading, state, request));
-            let closes = closes.collect();
-            Self::fail_over(leading, state, closes);
+
+            let mut losses = Vec::new();
+            for request in requests {
+                if let Some(loss) = self.carry_out(leading, state, request) {
+                    losses.push(loss);
+                }
+            }
+            Self::fail_over(leading, state, losses);
         }
+
         self.publish_healths(leading, state);
     }
 
@@ -76,28 +82,19 @@ impl Controller {
             leading.followed.record_followers(clock::monotonic(), self.followers.now());
             return;
         }
+
         let Ok(mut link) = self.peers.link(voter) else { return };
         let peers = self.peers.clone();
         let news = self.news.clone();
         let has_vote = state.membership.contains(voter);
-        let release = leading.released.iter().map(|e| e.0).collect();
+        let release = leading.released.iter().map(|session| session.0).collect();
         let request =
             v1::LeaseAgesRequest { sender: Some(sender(state, self.me)), sessions: Vec::new(), release };
+
         tokio::spawn(async move {
             match tokio::time::timeout(peers.call_timeout(), link.lease_ages(request)).await {
                 Ok(Ok(reply)) => {
-                    let mut reply = reply.into_inner();
-                    let followers = std::mem::take(&mut reply.followers).into_iter().map(NodeId).collect();
-                    reply.ages.retain(|_| has_vote);
-                    // The ages were read earlier than now, so they are slightly underestimated.
-                    let at = clock::host_now();
-                    let reports = age_reports(&reply);
-                    let answer = VoterAnswer::Ages {
-                        at,
-                        reports,
-                        followers,
-                        election_max_ms: reply.raft_election_max_ms,
-                    };
+                    let answer = ages_answer(reply.into_inner(), has_vote);
                     let _sent = news.send(News::Voter(answer)).await;
                 }
                 Ok(Err(_)) | Err(_) => peers.failed(voter),
@@ -114,6 +111,7 @@ impl Controller {
             }
             return;
         }
+
         let Ok(mut link) = self.peers.link(voter) else { return };
         let peers = self.peers.clone();
         let news = self.news.clone();
@@ -124,6 +122,7 @@ impl Controller {
             reopens: request.reopens.0,
             wait_ms: PROMISE_WAIT_MS,
         };
+
         tokio::spawn(async move {
             match tokio::time::timeout(peers.call_timeout(), link.promise_close(message)).await {
                 Ok(Ok(reply)) => {
@@ -139,11 +138,14 @@ impl Controller {
     pub(super) fn fenced(&self, leading: &mut Leading, state: &Arc<State>, session: SessionId) {
         let at = clock::monotonic();
         let kind = Proposed::Fenced(session);
+
+        // R21: the proof of a closed session still releases the slots that are held for it.
         let is_open = state.sessions.contains_key(&session);
-        let is_awaited = || state.fencing.holds.values().any(|hold| hold.session == session);
-        if !(is_open || is_awaited()) || !leading.proposed.is_due(at, kind.clone(), PROPOSAL_REPEAT) {
+        let is_needed = is_open || state.fencing.holds.values().any(|hold| hold.session == session);
+        if !is_needed || !leading.proposed.is_due(at, kind.clone(), PROPOSAL_REPEAT) {
             return;
         }
+
         if is_open {
             Self::fail_over(leading, state, vec![Loss::Fenced(session)]);
         } else {
@@ -153,11 +155,16 @@ impl Controller {
 
     /// Forwards a guard's proof to the leader. The guard repeats it until it gets a response.
     pub(super) fn relay_fenced(&self, session: SessionId) {
-        let Some(leader) = self.raft.leader().map(NodeId).filter(|l| *l != self.me) else { return };
+        let Some(leader) = self.raft.leader().map(NodeId) else { return };
+        if leader == self.me {
+            return;
+        }
+
         let Ok(mut link) = self.peers.link(leader) else { return };
         let state = self.state.borrow().clone();
         let request = v1::RelayFencedRequest { sender: Some(sender(&state, self.me)), session: session.0 };
         let limit = self.peers.call_timeout();
+
         tokio::spawn(async move {
             if let Ok(Err(status)) = tokio::time::timeout(limit, link.relay_fenced(request)).await {
                 tracing::debug!(%session, status = status.message(), "cannot forward a guard's proof");
@@ -167,8 +174,10 @@ impl Controller {
 
     fn publish_healths(&self, leading: &mut Leading, state: &State) {
         let at = clock::host_now();
-        let health = |e: &SessionId| leading.detector.health(at, *e).map(|h| (*e, h));
-        let healths: Healths = Arc::new(state.sessions.keys().filter_map(health).collect());
+        let with_health =
+            |session: &SessionId| leading.detector.health(at, *session).map(|health| (*session, health));
+        let healths: Healths = Arc::new(state.sessions.keys().filter_map(with_health).collect());
+
         self.look_after_agents(leading, state, &healths);
         self.healths.send_replace(healths);
     }
@@ -178,7 +187,9 @@ impl Leading {
     pub(super) fn handle_voter_answer(&mut self, answer: VoterAnswer) {
         match answer {
             VoterAnswer::Ages { at, reports, followers, election_max_ms } => {
-                self.election_timeouts.extend(election_max_ms.map(|max_ms| (reports.voter, max_ms)));
+                if let Some(max_ms) = election_max_ms {
+                    self.election_timeouts.insert(reports.voter, max_ms);
+                }
                 self.detector.on_ages(at, &reports);
                 self.followed.record_followers(clock::monotonic(), followers);
             }
@@ -190,12 +201,22 @@ impl Leading {
     }
 }
 
-fn age_reports(reply: &v1::LeaseAgesReply) -> AgeReports {
-    AgeReports {
+fn ages_answer(mut reply: v1::LeaseAgesReply, has_vote: bool) -> VoterAnswer {
+    let followers = reply.followers.into_iter().map(NodeId).collect();
+
+    // A standby's ages count for no lease (R14).
+    if !has_vote {
+        reply.ages.clear();
+    }
+
+    // The ages were read earlier than now, so they are slightly underestimated.
+    let at = clock::host_now();
+    let reports = AgeReports {
         voter: NodeId(reply.voter),
         boot: BootId(reply.boot),
         sessions: reply.ages.iter().map(muster_wire::age_from_proto).collect(),
-    }
+    };
+    VoterAnswer::Ages { at, reports, followers, election_max_ms: reply.raft_election_max_ms }
 }
 
 fn promise_answer(voter: NodeId, request: CloseRequest, reply: &v1::PromiseCloseReply) -> VoterAnswer {
@@ -208,6 +229,7 @@ fn promise_answer(voter: NodeId, request: CloseRequest, reply: &v1::PromiseClose
             boot: BootId(boot),
         });
     }
+
     // Only the wait time is useful here. The other refusals are transient, and the request is repeated.
     let refusal = match reply.wait_us {
         Some(wait_us) => Refusal::TooYoung { wait: Duration::from_micros(wait_us) },

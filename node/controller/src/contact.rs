@@ -43,22 +43,26 @@ impl Contacts {
         if !state.has_features(features::LEVEL_14_SAFE_PLACEMENT) {
             return None;
         }
+
         let mut overdue = Vec::new();
         let mut heard = Vec::new();
         for session in state.sessions.values() {
-            match (session.contact == Contact::Heard, is_heard(session.id)) {
-                (true, Some(false)) => overdue.push(session.id),
-                (false, Some(true)) => heard.push(session.id),
-                _ => {}
+            let is_recorded_as_heard = session.contact == Contact::Heard;
+            match is_heard(session.id) {
+                Some(false) if is_recorded_as_heard => overdue.push(session.id),
+                Some(true) if !is_recorded_as_heard => heard.push(session.id),
+                Some(_) | None => {}
             }
         }
         if overdue.is_empty() && heard.is_empty() {
             return None;
         }
+
         let note = LeaseCommand::NoteContact { overdue, heard };
         if self.proposed.as_ref().is_some_and(|(last, at)| *last == note && now - *at < PROPOSAL_REPEAT) {
             return None;
         }
+
         self.proposed = Some((note.clone(), now));
         Some(note)
     }
@@ -72,14 +76,18 @@ impl Contacts {
         is_heard: impl Fn(SessionId) -> Option<bool>,
     ) -> bool {
         let Some((since, last_log_index)) = self.inherited else { return true };
+
         let is_unknown = |session: &Session| {
-            session.id.0 <= last_log_index
+            // A session's ID is the log index that opened it.
+            let is_inherited = session.id.0 <= last_log_index;
+            is_inherited
                 && session.contact == Contact::Heard
                 && is_heard(session.id) != Some(true)
                 && (now - since).as_millis() < u128::from(session.current_terms().timing.ttl_ms)
         };
         let waits =
             state.has_features(features::LEVEL_14_SAFE_PLACEMENT) && state.sessions.values().any(is_unknown);
+
         // The part of the log that is not applied yet may open more sessions.
         if !waits && state.revision.0 >= last_log_index {
             self.inherited = None;

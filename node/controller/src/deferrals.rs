@@ -12,6 +12,7 @@ use muster_core::detector::Deferral;
 use muster_core::id::{Revision, SessionId};
 use muster_core::scheduler::{self, Budget};
 use muster_core::state::pause::LeaseCommand;
+use muster_core::state::session::Session;
 use muster_core::state::{State, features};
 use muster_core::time::HostInstant;
 use tokio::time::Instant;
@@ -47,6 +48,26 @@ struct Candidate {
     is_irreplaceable: Option<bool>,
 }
 
+impl Candidate {
+    fn new(session: &Session, now: Instant) -> Self {
+        let is_inherited = session.deferred_close.is_some();
+        Self { since: now, is_inherited, is_irreplaceable: is_inherited.then_some(true) }
+    }
+
+    fn deferral(&self, state: &State, session: &Session, suspend_for: Duration, now: Instant) -> Deferral {
+        // Until the first result arrives, the host counts as irreplaceable for a short time.
+        let ttl = Duration::from_millis(session.current_terms().timing.ttl_ms.into());
+        let awaits_result = now - self.since < ttl / RESULT_DIVISOR;
+        let is_irreplaceable = state.has_features(features::LEVEL_16_DEFERRED_CLOSE)
+            && self.is_irreplaceable.unwrap_or(awaits_result);
+
+        if self.is_inherited && !is_irreplaceable {
+            return Deferral::default();
+        }
+        Deferral { suspend_for, is_irreplaceable }
+    }
+}
+
 impl Deferrals {
     /// Records for each simulated session whether it is irreplaceable.
     pub(super) fn finish_simulation(&mut self, results: &[(SessionId, bool)]) {
@@ -62,36 +83,40 @@ impl Deferrals {
 impl Leading {
     /// Sets the deferral of every overdue session. It must precede each poll of the detector.
     pub(super) fn update_deferrals(&mut self, state: &State, now: HostInstant) {
-        let Self { detector, deferrals: known, .. } = self;
+        let Self { detector, deferrals, .. } = self;
         let at = clock::monotonic();
-        let mut previous = std::mem::take(&mut known.candidates);
+        let mut previous = std::mem::take(&mut deferrals.candidates);
+
         for session in state.sessions.values() {
             if !detector.overdue(now, session.id) {
                 continue;
             }
-            if known.limits_for.replace(state.topology) != Some(state.topology) {
-                known.limits = scheduler::suspension_limits(state);
+
+            // The limits depend on every slot, so they are computed only when a session is overdue.
+            if deferrals.limits_for != Some(state.topology) {
+                deferrals.limits_for = Some(state.topology);
+                deferrals.limits = scheduler::suspension_limits(state);
             }
-            let mut deferral = Deferral::default();
-            if let Some(&suspend_for) = known.limits.get(&session.id) {
-                let candidate = previous.remove(&session.id).unwrap_or_else(|| {
-                    known.simulated = None;
-                    let is_inherited = session.deferred_close.is_some();
-                    Candidate { since: at, is_inherited, is_irreplaceable: is_inherited.then_some(true) }
-                });
-                let ttl = Duration::from_millis(session.current_terms().timing.ttl_ms.into());
-                let is_irreplaceable = state.has_features(features::LEVEL_16_DEFERRED_CLOSE)
-                    && candidate.is_irreplaceable.unwrap_or(at - candidate.since < ttl / RESULT_DIVISOR);
-                if is_irreplaceable || !candidate.is_inherited {
-                    deferral = Deferral { suspend_for, is_irreplaceable };
+            let Some(&suspend_for) = deferrals.limits.get(&session.id) else {
+                detector.set_deferral(session.id, Deferral::default());
+                continue;
+            };
+
+            let candidate = match previous.remove(&session.id) {
+                Some(candidate) => candidate,
+                None => {
+                    // The latest simulation does not include this host.
+                    deferrals.simulated = None;
+                    Candidate::new(session, at)
                 }
-                known.candidates.insert(session.id, candidate);
-            }
-            detector.set_deferral(session.id, deferral);
+            };
+            detector.set_deferral(session.id, candidate.deferral(state, session, suspend_for, at));
+            deferrals.candidates.insert(session.id, candidate);
         }
+
         // A host that has returned may take the instances of the others.
         if !previous.is_empty() {
-            known.simulated = None;
+            deferrals.simulated = None;
         }
     }
 }
@@ -101,12 +126,17 @@ impl Controller {
         if leading.deferrals.candidates.is_empty() || !state.has_features(features::LEVEL_16_DEFERRED_CLOSE) {
             return;
         }
+
         let at = clock::monotonic();
-        let known = &leading.deferrals;
-        for (&session, candidate) in &known.candidates {
-            if candidate.is_irreplaceable == Some(true)
-                && leading.detector.is_deferred(session)
-                && state.sessions.get(&session).is_some_and(|open| open.deferred_close.is_none())
+        let deferrals = &leading.deferrals;
+        for (&session, candidate) in &deferrals.candidates {
+            let is_kept_open =
+                candidate.is_irreplaceable == Some(true) && leading.detector.is_deferred(session);
+            let is_unreported =
+                state.sessions.get(&session).is_some_and(|open| open.deferred_close.is_none());
+
+            if is_kept_open
+                && is_unreported
                 && leading.proposed.is_due(at, Proposed::Defer(session), PROPOSAL_REPEAT)
             {
                 tracing::info!(%session, "keeping an expired session open: no other host can take its instances");
@@ -117,16 +147,18 @@ impl Controller {
                 self.propose(Proposed::Defer(session), Command::Lease(defer));
             }
         }
-        let is_current = known.simulated.is_some_and(|(topology, started)| {
+
+        let is_current = deferrals.simulated.is_some_and(|(topology, started)| {
             topology == state.topology && at - started < SIMULATION_INTERVAL
         });
-        if known.simulation.is_none() && !is_current {
+        if deferrals.simulation.is_none() && !is_current {
             self.simulate_losses(leading, state, at);
         }
     }
 
     fn simulate_losses(&self, leading: &mut Leading, state: &Arc<State>, at: Instant) {
         leading.deferrals.simulated = Some((state.topology, at));
+
         let silent: BTreeSet<SessionId> = leading.deferrals.candidates.keys().copied().collect();
         let facts = self.facts(leading, state);
         let state = Arc::clone(state);
@@ -136,9 +168,11 @@ impl Controller {
             let kept = scheduler::irreplaceable(&state, &silent, &facts, &Budget::new(&has_time));
             silent.iter().map(|session| (*session, kept.contains(session))).collect::<Vec<_>>()
         };
-        leading.deferrals.simulation = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-            let _sent =
-                news.send(News::Irreplaceable(blocking::run(simulate).await.unwrap_or_default())).await;
-        })));
+
+        let simulation = tokio::spawn(async move {
+            let results = blocking::run(simulate).await.unwrap_or_default();
+            let _sent = news.send(News::Irreplaceable(results)).await;
+        });
+        leading.deferrals.simulation = Some(AbortOnDropHandle::new(simulation));
     }
 }

@@ -32,7 +32,10 @@ pub(super) enum Loss {
 }
 
 /// A loss, and when a majority last acked its session.
-type DatedLoss = (Loss, Option<Timestamp>);
+struct DatedLoss {
+    loss: Loss,
+    last_heartbeat: Option<Timestamp>,
+}
 
 /// The sessions that are lost together, and the silent ones that may be lost shortly afterwards.
 pub(super) struct Round {
@@ -55,17 +58,19 @@ impl Controller {
         if losses.is_empty() {
             return;
         }
+
         let now = clock::host_now();
         let silent = leading.detector.sessions().filter(|session| leading.detector.overdue(now, *session));
         let dated = |loss: Loss| {
             let last_heartbeat = leading.last_heartbeat(state, loss.session());
-            (loss, last_heartbeat)
+            DatedLoss { loss, last_heartbeat }
         };
         let round = Round {
             losses: losses.into_iter().map(dated).collect(),
             silent: silent.collect(),
             follows_outage: leading.detector.follows_outage(),
         };
+
         if leading.failovers.rounds.try_send(round).is_err() {
             tracing::warn!("too many lost hosts are waiting for a plan; their failover will be retried");
         }
@@ -80,15 +85,22 @@ impl Controller {
     /// The hosts of a zone are not all lost at the same instant. Losses that arrive while a plan is computed are planned
     /// together, on the state that results from that plan.
     async fn plan_failovers(self, mut waiting: mpsc::Receiver<Round>) {
+        let by_session =
+            |losses: Vec<DatedLoss>| losses.into_iter().map(|dated| (dated.loss.session(), dated));
+
         while let Some(Round { losses, mut silent, mut follows_outage }) = waiting.recv().await {
-            let by_session = |losses: Vec<DatedLoss>| losses.into_iter().map(|loss| (loss.0.session(), loss));
-            let mut all: BTreeMap<SessionId, DatedLoss> = by_session(losses).collect();
+            let mut all_losses: BTreeMap<SessionId, DatedLoss> = by_session(losses).collect();
+
             while let Ok(next) = waiting.try_recv() {
-                all.extend(by_session(next.losses));
+                all_losses.extend(by_session(next.losses));
+                // Each round lists all silent sessions, so the newest list replaces the others.
                 silent = next.silent;
-                follows_outage |= next.follows_outage;
+                if next.follows_outage {
+                    follows_outage = true;
+                }
             }
-            self.close_all(all, silent, follows_outage).await;
+
+            self.close_all(all_losses, silent, follows_outage).await;
         }
     }
 
@@ -99,29 +111,37 @@ impl Controller {
         follows_outage: bool,
     ) {
         let state = Arc::clone(&self.state.borrow());
+
         // Some sessions were reported as lost again while their plan was computed.
         losses.retain(|session, _| state.sessions.contains_key(session));
         if losses.is_empty() {
             return;
         }
+
+        // R13: the wait must be committed before the closes, which would otherwise mark the instances as lost.
         self.await_hosts_after_outage(&state, follows_outage).await;
+
         silent.retain(|session| state.sessions.contains_key(session) && !losses.contains_key(session));
         let lost = losses.keys().copied().collect();
         let at = self.proposer.now(&state);
-        let looking = blocking::run(move || Losses::new(&state, &lost, at).with_silent(&silent));
-        let Ok(mut planned) = await_plan(looking).await else { return };
+        let preparing = blocking::run(move || Losses::new(&state, &lost, at).with_silent(&silent));
+        let Ok(mut planner) = await_plan(preparing).await else { return };
+
         let mut proposals = Vec::new();
-        for (session, (loss, last_heartbeat)) in losses {
+        for (session, DatedLoss { loss, last_heartbeat }) in losses {
+            // The planner moves to the blocking thread and back, because the next session needs it too.
             let planning = blocking::run(move || {
-                let plan = planned.plan(session);
-                (planned, plan)
+                let plan = planner.plan(session);
+                (planner, plan)
             });
-            let Ok((rest, plan)) = await_plan(planning).await else { return };
-            planned = rest;
+            let Ok((returned, plan)) = await_plan(planning).await else { return };
+            planner = returned;
+
             tracing::info!(%session, steps = plan.actions.len(), "closing a session");
             let (kind, command) = loss.close_with(plan, last_heartbeat);
             proposals.push(self.propose(kind, command));
         }
+
         // Do not wait longer for entries that may never be applied.
         let _outcomes = tokio::time::timeout(PROPOSAL_REPEAT, join_all(proposals)).await;
     }
@@ -136,11 +156,19 @@ impl Leading {
         if let Some(silence) = self.detector.silence(now, session) {
             return Some(wall.minus(silence));
         }
+
         let health = self.detector.health(now, session)?;
         let opened = state.sessions.get(&session)?.opened;
-        let before_restart =
-            self.last_contact.outage_start.filter(|_| health.guard.is_none()).map(|at| at.max(opened));
-        health.lease_age.map(|age| wall.minus(age)).into_iter().chain(before_restart).min()
+        let by_lease_age = health.lease_age.map(|age| wall.minus(age));
+
+        // Without a heartbeat, the lease age counts only from the restart of the voters (R6).
+        if health.guard.is_none()
+            && let Some(outage_start) = self.last_contact.outage_start
+        {
+            let before_restart = outage_start.max(opened);
+            return Some(by_lease_age.map_or(before_restart, |at| at.min(before_restart)));
+        }
+        by_lease_age
     }
 }
 

@@ -45,19 +45,23 @@ impl Followed {
         if !state.has_features(features::LEVEL_5_HOST_PROBES) {
             return Vec::new();
         }
+
         // Sessions keep the timing with which they were opened, and members are queried as rarely as those timings allow.
         let declared = state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing).ttl();
         let ttl = state.sessions.values().map(|session| session.timing.ttl()).fold(declared, Duration::max);
+
         let is_outside = |node: &NodeId| is_there(*node) && !state.is_in_raft(*node);
         self.0.retain(|node, _| is_outside(node));
-        let outside = state.nodes.keys().copied().filter(is_outside);
-        let missed = outside.filter_map(|node| {
+
+        let mut missed = Vec::new();
+        for node in state.nodes.keys().copied().filter(is_outside) {
             let report = *self.0.entry(node).or_insert(LastReport { at, follows: false });
             let silence = at.saturating_duration_since(report.at);
-            let is_missed = !report.follows || silence >= ttl / REPORTS_PER_TTL;
-            is_missed.then_some(Missed { node, is_not_replicating: silence >= ttl + PATIENCE })
-        });
-        missed.collect()
+            if !report.follows || silence >= ttl / REPORTS_PER_TTL {
+                missed.push(Missed { node, is_not_replicating: silence >= ttl + PATIENCE });
+            }
+        }
+        missed
     }
 }
 

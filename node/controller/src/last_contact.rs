@@ -29,10 +29,12 @@ impl LastContact {
     /// election. A state with later entries cannot revoke the date, because this leader closes its own old session too.
     pub(super) fn update(&mut self, state: &State, me: NodeId) {
         let Some((at, last_log_index)) = self.pending else { return };
+
         let was_alive = state.session_of(me).is_some_and(|session| session.opened <= at.plus(CONTACT_SLACK));
         if was_alive || state.revision.0 <= last_log_index {
             self.outage_start = was_alive.then_some(at);
         }
+
         if state.revision.0 >= last_log_index {
             self.pending = None;
         }
@@ -65,6 +67,8 @@ pub(super) async fn confirm_at_own_close(
         if state.is_ok_and(|state| closed_at(&state) >= Some(started)) {
             confirmed.send_replace(Some(contact));
         }
+
+        // The result stands until the recorded contact is withdrawn.
         std::future::pending::<()>().await;
     };
     tokio::select! {

@@ -2,7 +2,7 @@
 
 use muster_base::clock;
 use muster_core::command::Command;
-use muster_core::id::{Epoch, SessionId};
+use muster_core::id::{Epoch, NodeId, SessionId};
 use muster_core::lease::{LeaseReport, LeaseTiming};
 use muster_core::state::pause::LeaseCommand;
 use muster_core::state::session::Session;
@@ -13,21 +13,29 @@ use super::{Controller, Leading, PROPOSAL_REPEAT, Proposed};
 
 impl Controller {
     pub(super) fn look_after_leases(&self, leading: &mut Leading, state: &State) {
-        let Some(cluster) =
-            state.cluster.as_ref().filter(|_| state.has_features(features::LEVEL_9_LEASE_EPOCHS))
-        else {
+        let Some(cluster) = &state.cluster else { return };
+        if !state.has_features(features::LEVEL_9_LEASE_EPOCHS) {
             return;
-        };
-        let until = state.pause.as_ref().map(|pause| pause.window.until);
-        let expired = until.filter(|until| *until <= self.proposer.now(state));
+        }
+
+        let mut commands = Vec::new();
+        if let Some(pause) = &state.pause
+            && pause.window.until <= self.proposer.now(state)
+        {
+            commands.push((Proposed::Resume, LeaseCommand::Resume { expired: Some(pause.window.until) }));
+        }
+
         let outdated = self.outdated_sessions(leading, state, cluster.timing);
+        if !outdated.is_empty() {
+            commands.push((Proposed::Retime, LeaseCommand::Retime(outdated)));
+        }
+
         let confirmed = confirmed_sessions(leading, state);
-        let due = [
-            expired.map(|_| (Proposed::Resume, LeaseCommand::Resume { expired })),
-            (!outdated.is_empty()).then_some((Proposed::Retime, LeaseCommand::Retime(outdated))),
-            (!confirmed.is_empty()).then_some((Proposed::Settle, LeaseCommand::Settle(confirmed))),
-        ];
-        for (kind, command) in due.into_iter().flatten() {
+        if !confirmed.is_empty() {
+            commands.push((Proposed::Settle, LeaseCommand::Settle(confirmed)));
+        }
+
+        for (kind, command) in commands {
             if leading.proposed.is_due(clock::monotonic(), kind.clone(), PROPOSAL_REPEAT) {
                 self.propose(kind, Command::Lease(command));
             }
@@ -38,39 +46,49 @@ impl Controller {
     fn outdated_sessions(&self, leading: &Leading, state: &State, timing: Timing) -> Vec<SessionId> {
         let differs = |session: &&Session| session.current_terms().timing != LeaseTiming::from(timing);
         let mut outdated: Vec<&Session> = state.sessions.values().filter(differs).collect();
+
+        // R15: a guard without epochs keeps the TTL with which its session was opened.
         outdated.retain(|session| reported_lease(leading, session.id).is_some());
+
         if !outdated.is_empty() && !self.elections_fit(leading, state, timing) {
             outdated.retain(|session| session.current_terms().timing.ttl_ms <= timing.lease_ttl_ms);
         }
         outdated.into_iter().map(|session| session.id).collect()
     }
 
+    /// Whether a majority of the voters is up, and `timing` outlasts an election with the timeouts that they use now (R15).
     fn elections_fit(&self, leading: &Leading, state: &State, timing: Timing) -> bool {
-        let voters = state.membership.voters();
         let up = self.raft.status().up();
-        let in_use = |voter| {
+        if !state.membership.is_majority(|voter| up.contains(&voter)) {
+            return false;
+        }
+
+        let timeout_in_use = |voter| {
             if voter == self.me {
                 Some(self.raft.election_max_ms())
             } else {
                 leading.election_timeouts.get(&voter).copied()
             }
         };
-        state.membership.is_majority(|voter| up.contains(&voter))
-            && voters
-                .intersection(&up)
-                .all(|voter| in_use(*voter).is_some_and(|max_ms| timing.outlasts_election(max_ms)))
+        let fits =
+            |voter: &NodeId| timeout_in_use(*voter).is_some_and(|max_ms| timing.outlasts_election(max_ms));
+        state.membership.voters().intersection(&up).all(fits)
     }
 }
 
 /// The unsettled sessions whose guards have confirmed their current epoch.
 fn confirmed_sessions(leading: &Leading, state: &State) -> Vec<(SessionId, Epoch)> {
-    let unsettled = state
-        .sessions
-        .values()
-        .filter_map(|session| Some((session.id, session.terms.filter(|terms| !terms.is_settled())?.epoch)));
-    unsettled
-        .filter(|(id, epoch)| reported_lease(leading, *id).is_some_and(|lease| lease.epoch == *epoch))
-        .collect()
+    let mut confirmed = Vec::new();
+
+    for session in state.sessions.values() {
+        if let Some(terms) = session.terms
+            && !terms.is_settled()
+            && reported_lease(leading, session.id).is_some_and(|lease| lease.epoch == terms.epoch)
+        {
+            confirmed.push((session.id, terms.epoch));
+        }
+    }
+    confirmed
 }
 
 /// `None` until a heartbeat has shown that the guard supports epochs.

@@ -43,7 +43,7 @@ use muster_core::plan::Action;
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
 use muster_core::state::apply::Reply;
-use muster_core::time::Timestamp;
+use muster_core::time::{Timestamp, Timing};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -156,7 +156,7 @@ struct Leading {
     /// The plan that is being computed. Dropping it abandons the plan.
     planning: Option<AbortOnDropHandle<()>>,
     plan_in_flight: bool,
-    planned_for: Option<(Revision, Revision)>,
+    planned_for: Option<placing::PlanInputs>,
     replan_at: Option<Timestamp>,
     last_plan: Option<(Vec<Action>, tokio::time::Instant)>,
     members_in_flight: bool,
@@ -203,6 +203,7 @@ async fn follow_leadership(options: Options, stop: CancellationToken) {
     } = options;
     let (news, mut inbox) = mpsc::channel(NEWS_QUEUE);
     let mut leadership = raft.leadership();
+
     let (confirm, confirmed_contact) = watch::channel(None);
     let confirming = last_contact::confirm_at_own_close(
         last_contact.clone(),
@@ -212,6 +213,7 @@ async fn follow_leadership(options: Options, stop: CancellationToken) {
         confirm,
     );
     let _confirming = AbortOnDropHandle::new(tokio::spawn(confirming));
+
     let controller = Controller {
         me,
         raft,
@@ -228,18 +230,24 @@ async fn follow_leadership(options: Options, stop: CancellationToken) {
         news,
         pending: Arc::default(),
     };
+
     loop {
         if leadership.now().role == Role::Leader {
             tracing::info!(term = leadership.now().term, "this node is now the leader");
+
+            // Discard the results of operations that an earlier leadership started.
             while inbox.try_recv().is_ok() {}
+
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = controller.lead(&mut leadership, &mut to_control, &mut fenced, &mut inbox) => {}
             }
+
             controller.healths.send_replace(Healths::default());
             controller.stalled.send_replace(BTreeSet::new());
             tracing::info!("this node is no longer the leader");
         }
+
         tokio::select! {
             () = stop.cancelled() => return,
             changed = leadership.changed() => if changed.is_none() { return },
@@ -261,9 +269,11 @@ impl Controller {
         let contacts = contact::Contacts::new(clock::monotonic(), last_log_index);
         let mut leading = Leading::new(&self.state.borrow(), self.start_failovers(), contacts);
         leading.last_contact = last_contact::LastContact::new(*self.last_contact.borrow(), last_log_index);
+
         loop {
             let view = Arc::clone(&self.state.borrow());
             self.act(&mut leading, &view);
+
             let wait = self.next_wakeup(&leading, &view);
             // An evaluation examines every session, so it does not run for each annotation, token or secret.
             let matters = |changed: &Revision| *changed > view.revision;
@@ -290,6 +300,7 @@ impl Controller {
         leading.sync(state);
         leading.last_contact.update(state, self.me);
         leading.last_contact.confirm(*self.confirmed_contact.borrow());
+
         self.run_detector(leading, state);
         self.look_after_deferrals(leading, state);
         self.raise_features(leading, state);
@@ -297,13 +308,16 @@ impl Controller {
         self.look_after_leases(leading, state);
         self.stop_awaiting_hosts(leading, state);
         self.advance_replica_sets(leading, state);
+
         if self.hands_over(leading, state) {
             // The successor does the planning. If there is none, this node resumes it.
-            if leading.planning.take().is_some() {
+            if leading.planning.is_some() {
+                leading.planning = None;
                 leading.planned_for = None;
             }
             return;
         }
+
         if leading.contacts.allow_planning(clock::monotonic(), state, |id| leading.detector.is_heard(id)) {
             self.place(leading, state);
         }
@@ -361,10 +375,12 @@ impl Controller {
         let proposal =
             Proposal { stamp: Timestamp(0), request: RequestId::default(), actor: "muster".into(), command };
         let encoded: Bytes = muster_wire::encode_proposal(&proposal);
+
         // The plan of a close differs with each attempt.
         let is_close = matches!(what, Proposed::Close(_) | Proposed::Fenced(_));
         let key = (what.clone(), if is_close { Bytes::new() } else { encoded.clone() });
         let is_new = self.pending.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone());
+
         let proposer = self.proposer.clone();
         let news = self.news.clone();
         let pending = Arc::clone(&self.pending);
@@ -373,11 +389,13 @@ impl Controller {
             if !is_new && what != Proposed::Plan {
                 return;
             }
+
             let result = match proposer.propose_here(&encoded).await {
                 Ok(outcome) => News::Proposed { what, outcome },
                 Err(error) => News::NotProposed { what, why: error.to_string() },
             };
             pending.lock().unwrap_or_else(PoisonError::into_inner).remove(&key);
+
             // The controller is gone only when the agent stops.
             let _sent = news.send(result).await;
         })
@@ -386,9 +404,9 @@ impl Controller {
 
 impl Leading {
     fn new(state: &State, failovers: failover::Failovers, contacts: contact::Contacts) -> Self {
-        let timing = state.cluster.as_ref().map_or(muster_core::time::Timing::LAN, |c| c.timing);
+        let timing = state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing);
         Self {
-            since: muster_base::clock::monotonic(),
+            since: clock::monotonic(),
             detector: Detector::new(timing, state.membership.clone()),
             failovers,
             deferrals: deferrals::Deferrals::default(),
@@ -422,23 +440,28 @@ impl Leading {
         if let Some(cluster) = &state.cluster {
             self.detector.timing_applied(cluster.timing);
         }
+
         if self.synced == Some(state.topology) {
             return;
         }
         self.synced = Some(state.topology);
+
         self.detector.membership_applied(state.membership.clone());
         for node in state.nodes.values() {
             if let Some(boot) = node.boot {
                 self.detector.voter_up_applied(node.id, boot);
             }
         }
+
         for session in state.sessions.values() {
             self.detector.session_opened(session.tracked());
             self.detector.session_reopened(session.id, session.reopens);
         }
-        for closed in self.detector.sessions().filter(|e| !state.sessions.contains_key(e)).collect::<Vec<_>>()
-        {
-            self.detector.session_closed(closed);
+
+        let closed: Vec<SessionId> =
+            self.detector.sessions().filter(|session| !state.sessions.contains_key(session)).collect();
+        for session in closed {
+            self.detector.session_closed(session);
         }
     }
 

@@ -31,8 +31,10 @@ impl Controller {
             return;
         }
         leading.members_checked = Some(at);
+
         let facts = self.facts(leading, state);
         let Some(change) = next_change(state, &facts) else { return };
+
         // A leader without a vote could not ask the voters for promises, so it leaves the change to one that stays.
         if let MembershipChange::SetVoters(voters) = &change
             && !voters.contains(&self.me)
@@ -46,6 +48,7 @@ impl Controller {
                 return;
             }
         }
+
         leading.members_in_flight = true;
         let raft = self.raft.clone();
         let news = self.news.clone();
@@ -58,13 +61,12 @@ impl Controller {
 
     pub(super) fn facts(&self, leading: &Leading, state: &State) -> Facts {
         let status = self.raft.status();
-        let as_declared = |id: &u64, peer: &Peer| {
-            state
-                .nodes
-                .get(&NodeId(*id))
-                .is_none_or(|n| n.name.as_str() == peer.name && n.description.addresses == peer.addresses)
+        let is_outdated = |id: &u64, peer: &Peer| {
+            let Some(node) = state.nodes.get(&NodeId(*id)) else { return false };
+            node.name.as_str() != peer.name || node.description.addresses != peer.addresses
         };
-        let outdated = status.peers.iter().filter(|(id, peer)| !as_declared(id, peer));
+        let outdated = status.peers.iter().filter(|(id, peer)| is_outdated(id, peer));
+
         Facts {
             leader: Some(self.me),
             guards_adopted: leading.detector.guards_adopted_membership(),
@@ -84,29 +86,32 @@ impl Controller {
         if !should_hand_over(state, self.me) {
             return false;
         }
+
         let at = clock::monotonic();
-        let must = !state.membership.contains(self.me)
-            || state.nodes.get(&self.me).is_some_and(|n| n.drain.is_some());
-        if let Some(age) = leading.handed_over.age(at, &()).filter(|age| *age < HAND_OVER_AGAIN) {
-            return must && age < HAND_OVER_TIME;
+        let is_drained = state.nodes.get(&self.me).is_some_and(|node| node.drain.is_some());
+        let is_required = is_drained || !state.membership.contains(self.me);
+        if let Some(since_attempt) = leading.handed_over.age(at, &())
+            && since_attempt < HAND_OVER_AGAIN
+        {
+            return is_required && since_attempt < HAND_OVER_TIME;
         }
+
         let Some(to) = successor(state, &self.raft.successors()) else { return false };
-        // A witness finishes a failover first, and does not hand over to another witness. A failover can need a
-        // plan after the close, which a transfer would reject and leave to the next leader.
-        let may = || {
-            !should_hand_over(state, to)
+        if !is_required {
+            // A witness finishes a failover first, and does not hand over to another witness. A failover can need a
+            // plan after the close, which a transfer would reject and leave to the next leader.
+            let may_hand_over = !should_hand_over(state, to)
                 && leading.detector.membership_change_allowed(clock::host_now())
-                && leading.has_placed(state)
-        };
-        if !must && !may() {
-            return false;
+                && leading.has_placed(state);
+            if !may_hand_over {
+                return false;
+            }
         }
+
         leading.handed_over.begin(at, ());
-        self.transfer_leadership(
-            to,
-            if must { "this node is drained or has no vote" } else { "this node is a witness" },
-        );
-        must
+        let why = if is_required { "this node is drained or has no vote" } else { "this node is a witness" };
+        self.transfer_leadership(to, why);
+        is_required
     }
 
     fn transfer_leadership(&self, to: NodeId, why: &str) {
@@ -124,7 +129,7 @@ impl Leading {
     /// Whether the scheduler has seen this topology and has nothing left to propose for now.
     fn has_placed(&self, state: &State) -> bool {
         let is_busy = self.planning.is_some() || self.plan_in_flight;
-        !is_busy && self.planned_for.is_some_and(|(topology, _)| topology == state.topology)
+        !is_busy && self.planned_for.is_some_and(|inputs| inputs.topology == state.topology)
     }
 }
 
@@ -134,6 +139,7 @@ async fn carry_out_unless_slow(
     state: &State,
     change: MembershipChange,
 ) -> Result<(), String> {
+    // Commits are measured only if a slow one could stop a service (R14).
     let is_at_risk = !state.membership.is_joint() && is_commit_too_slow(state, Duration::MAX);
     let next_voters = match &change {
         MembershipChange::SetVoters(voters) => voters.iter().map(|id| id.0).collect(),
@@ -141,27 +147,29 @@ async fn carry_out_unless_slow(
         | MembershipChange::RemoveStandby(_)
         | MembershipChange::UpdatePeer(_) => BTreeSet::new(),
     };
+
     if is_at_risk && is_commit_too_slow(state, raft.measure_commit(&next_voters).await) {
         tokio::time::sleep(SLOW_COMMIT_PAUSE).await;
         return Err(Obstacle::SlowCommits.describe().to_owned());
     }
+
     tracing::info!(?change, "changing the control plane membership");
     carry_out(raft, state, change).await
 }
 
 async fn carry_out(raft: &RaftHandle, state: &State, change: MembershipChange) -> Result<(), String> {
-    let peer = |id: NodeId| {
-        let node = state.nodes.get(&id);
-        node.map(|n| Peer { name: n.name.to_string(), addresses: n.description.addresses.clone() })
-            .ok_or_else(|| format!("node #{id} has left"))
+    let peer = |id: NodeId| match state.nodes.get(&id) {
+        Some(node) => Ok(Peer { name: node.name.to_string(), addresses: node.description.addresses.clone() }),
+        None => Err(format!("node #{id} has left")),
     };
-    match change {
+
+    let result = match change {
         MembershipChange::AddStandby(id) => raft.add_learner(id.0, peer(id)?).await,
         MembershipChange::SetVoters(voters) => {
-            raft.change_voters(voters.into_iter().map(|v| v.0).collect()).await
+            raft.change_voters(voters.into_iter().map(|voter| voter.0).collect()).await
         }
         MembershipChange::RemoveStandby(id) => raft.remove_learner(id.0).await,
         MembershipChange::UpdatePeer(id) => raft.update_peer(id.0, peer(id)?).await,
-    }
-    .map_err(|error| error.to_string())
+    };
+    result.map_err(|error| error.to_string())
 }

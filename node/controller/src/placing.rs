@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::command::Command;
+use muster_core::id::Revision;
 use muster_core::plan::Action;
 use muster_core::state::{State, features};
 use tokio_util::task::AbortOnDropHandle;
@@ -18,17 +19,27 @@ use muster_base::clock;
 /// plan.
 const SAME_PLAN_PAUSE: Duration = Duration::from_millis(500);
 
+/// The revisions of the state for which a plan is requested.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct PlanInputs {
+    pub(super) topology: Revision,
+    observed: Revision,
+}
+
 impl Controller {
     pub(super) fn place(&self, leading: &mut Leading, state: &Arc<State>) {
         let at = self.proposer.now(state);
         let time_is_up = leading.replan_at.is_some_and(|due| due <= at);
-        let seen = Some((state.topology, state.observed));
+        let inputs = PlanInputs { topology: state.topology, observed: state.observed };
+        let is_up_to_date = leading.planned_for == Some(inputs) && !time_is_up;
         let is_busy = leading.planning.is_some() || leading.plan_in_flight;
-        if is_busy || (leading.planned_for == seen && !time_is_up) {
+        if is_busy || is_up_to_date {
             return;
         }
-        leading.planned_for = seen;
+
+        leading.planned_for = Some(inputs);
         leading.replan_at = None;
+
         let planning = self.planner.plan(Arc::clone(state), at);
         let news = self.news.clone();
         leading.planning = Some(AbortOnDropHandle::new(tokio::spawn(async move {
@@ -45,10 +56,12 @@ impl Controller {
             // The plan has been abandoned.
             return;
         }
+
         leading.replan_at = wakeup;
         if plan.actions.is_empty() {
             return;
         }
+
         if plan.base != state.topology && !state.has_features(features::LEVEL_6_DRIVERS) {
             // Below that feature level, a stale plan would be refused as a whole.
             leading.planned_for = None;
@@ -58,6 +71,7 @@ impl Controller {
             leading.replan_at = Some(self.proposer.now(state).plus(wait));
             return;
         }
+
         tracing::debug!(base = %plan.base, steps = plan.actions.len(), "proposing a plan");
         leading.plan_in_flight = true;
         // Any steps that are skipped are planned again on the newest state, once the outcome is known.
@@ -76,6 +90,7 @@ impl Leading {
         {
             return Some(SAME_PLAN_PAUSE - (at - *proposed));
         }
+
         self.last_plan = Some((actions.to_vec(), at));
         None
     }

@@ -9,23 +9,40 @@ use tokio::time::Instant;
 /// A member is stalled if it is behind and has stored nothing for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 
-/// For each member that is behind: its last stored index, and since when it has been at that index.
+/// The position of each member that is behind.
 #[derive(Debug, Default)]
-pub(super) struct LogProgress(BTreeMap<NodeId, (Option<u64>, Instant)>);
+pub(super) struct LogProgress(BTreeMap<NodeId, Position>);
+
+/// A member's last stored index, and since when it has been at that index.
+#[derive(Debug)]
+struct Position {
+    index: Option<u64>,
+    since: Instant,
+}
 
 impl LogProgress {
     /// Takes the leader's last index and each member's last stored index.
     pub(super) fn observe(&mut self, now: Instant, last: Option<u64>, matched: &BTreeMap<u64, Option<u64>>) {
-        let behind =
-            matched.iter().filter(|(_, index)| **index < last).map(|(id, index)| (NodeId(*id), *index));
-        let unchanged = |id, index| self.0.get(&id).copied().filter(|(before, _)| *before == index);
-        self.0 = behind.map(|(id, index)| (id, unchanged(id, index).unwrap_or((index, now)))).collect();
+        let previous = std::mem::take(&mut self.0);
+
+        for (&id, &index) in matched {
+            if index >= last {
+                continue;
+            }
+
+            let node = NodeId(id);
+            let since = match previous.get(&node) {
+                Some(before) if before.index == index => before.since,
+                Some(_) | None => now,
+            };
+            self.0.insert(node, Position { index, since });
+        }
     }
 
     /// `tolerated` is the delay that the timing profile allows for a response.
     pub(super) fn stalled(&self, now: Instant, tolerated: Duration) -> BTreeSet<NodeId> {
         let limit = STALLED_AFTER.max(tolerated);
-        self.0.iter().filter(|(_, (_, since))| now - *since >= limit).map(|(id, _)| *id).collect()
+        self.0.iter().filter(|(_, position)| now - position.since >= limit).map(|(id, _)| *id).collect()
     }
 }
 

@@ -34,23 +34,40 @@ impl Controller {
         due: BTreeSet<SessionId>,
     ) -> BTreeSet<SessionId> {
         let at = clock::monotonic();
-        let result =
-            known.result.filter(|(time, session)| at - *time < RESULT_LIFETIME && due.contains(session));
+
+        let mut releasable = BTreeSet::new();
+        if let Some((simulated_at, session)) = known.result
+            && at - simulated_at < RESULT_LIFETIME
+            && due.contains(&session)
+        {
+            releasable.insert(session);
+        }
+
         if !due.is_empty() && known.started.is_none_or(|started| at - started >= SIMULATION_INTERVAL) {
             known.started = Some(at);
-            let (state, now, news) = (state.clone(), self.proposer.now(state), self.news.clone());
-            let simulate = move || {
-                let deadline = clock::monotonic() + SIMULATION_BUDGET;
-                let has_time = || clock::monotonic() < deadline;
-                let mut sessions = due.iter().filter_map(|session| state.sessions.get(session));
-                sessions
-                    .find(|it| scheduler::can_replace(&state, it.node, now, &Budget::new(&has_time)))
-                    .map(|it| (at, it.id))
-            };
-            tokio::spawn(async move {
-                let _sent = news.send(News::Replaceable(blocking::run(simulate).await.ok().flatten())).await;
-            });
+            self.find_replaceable(state, due, at);
         }
-        result.map(|(_, session)| session).into_iter().collect()
+        releasable
+    }
+
+    /// Searches in the background for the first of the `due` sessions whose host can be replaced.
+    fn find_replaceable(&self, state: &State, due: BTreeSet<SessionId>, started: Instant) {
+        let state = state.clone();
+        let now = self.proposer.now(&state);
+        let simulate = move || {
+            let deadline = clock::monotonic() + SIMULATION_BUDGET;
+            let has_time = || clock::monotonic() < deadline;
+
+            let mut sessions = due.iter().filter_map(|session| state.sessions.get(session));
+            let replaceable = sessions
+                .find(|session| scheduler::can_replace(&state, session.node, now, &Budget::new(&has_time)))?;
+            Some((started, replaceable.id))
+        };
+
+        let news = self.news.clone();
+        tokio::spawn(async move {
+            let result = blocking::run(simulate).await.ok().flatten();
+            let _sent = news.send(News::Replaceable(result)).await;
+        });
     }
 }

@@ -17,18 +17,20 @@ impl Controller {
         if !leading.sets_checked.is_due(clock::monotonic(), (), CHECK_INTERVAL) {
             return;
         }
+
+        // An empty `KeepServices` changes no service, and ends the waits that have expired.
         if state.has_expired_wait(self.proposer.now(state))
             && leading.proposed.is_due(clock::monotonic(), Proposed::EndWaits, PROPOSAL_REPEAT)
         {
             self.propose(Proposed::EndWaits, Command::KeepServices { services: Vec::new() });
         }
+
         for service in state.overdue_replica_sets(self.proposer.now(state)) {
             let kind = Proposed::Advance(service.clone());
             if leading.proposed.is_due(clock::monotonic(), kind.clone(), PROPOSAL_REPEAT) {
-                self.propose(
-                    kind,
-                    Command::Promotion { service: service.clone(), command: PromotionCommand::Advance },
-                );
+                let advance =
+                    Command::Promotion { service: service.clone(), command: PromotionCommand::Advance };
+                self.propose(kind, advance);
             }
         }
     }

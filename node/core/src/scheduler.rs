@@ -91,6 +91,8 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
     if !state.is_held() {
         run_passes(&mut context);
     }
+
+    // If the plan has placed an instance on a node that it reserves later, plan again with that reservation made first.
     // Otherwise the next plan would preempt an instance that this one starts.
     let mut reservations = Reservations::new();
     for _ in 0..MAX_REPETITIONS {
@@ -101,6 +103,7 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
         context = PlanContext::new(state, now);
         run_passes_with(&mut context, reservations.clone());
     }
+
     context.into_plan(state.topology)
 }
 
@@ -114,24 +117,29 @@ pub fn plan_after_loss(state: &State, session: SessionId, now: Timestamp) -> Pla
 /// of a backoff after failures, or of mass-failure protection.
 #[must_use]
 pub fn next_wakeup(state: &State, now: Timestamp) -> Option<Timestamp> {
-    wakeup::next(state, now).filter(|_| !state.is_held())
+    if state.is_held() {
+        return None;
+    }
+    wakeup::next(state, now)
 }
 
 fn run_passes(context: &mut PlanContext<'_>) {
-    // The step count at which no required action was left.
+    // The step count at which no required action was left. The required passes are skipped until there is another step.
     let mut settled_at = None;
-    let mut required_passes = |context: &mut PlanContext<'_>| {
+    let mut run_required = |context: &mut PlanContext<'_>| {
         let before = context.steps();
-        if settled_at != Some(before) {
-            required_passes(context);
-            settled_at = Some(before).filter(|before| context.steps() == *before);
+        if settled_at == Some(before) {
+            return;
         }
+        required_passes(context);
+        settled_at = if context.steps() == before { Some(before) } else { None };
     };
-    until_settled(context, &mut required_passes);
+    until_settled(context, &mut run_required);
+
     // Optimisations come last, so that required actions have the first choice of nodes.
     until_settled(context, |context| {
         moves::fail_back(context);
-        required_passes(context);
+        run_required(context);
     });
 }
 
@@ -141,6 +149,7 @@ fn run_passes_with(context: &mut PlanContext<'_>, reservations: Reservations) {
     context.keep_early(reservations);
     context.no_preemption = true;
     run_passes(context);
+
     context.keep_early(Reservations::new());
     context.no_preemption = false;
     run_passes(context);

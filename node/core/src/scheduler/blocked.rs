@@ -1,5 +1,7 @@
 //! Finds the stops that the scheduler would plan now, but that `min_ready` or the needs of a database forbid.
 
+use std::collections::BTreeSet;
+
 use super::moves::{ask, settled};
 use super::placement_query::Purpose;
 use super::plan_context::PlanContext;
@@ -28,29 +30,37 @@ pub struct BlockedStop {
 /// Returns the first blocked stop of each service. Those of drains are left to [`drain_blocked`](super::drain_blocked).
 #[must_use]
 pub fn blocked_stops(state: &State, now: Timestamp) -> Vec<BlockedStop> {
-    let limited = state.services.values().filter(|service| limits_stops(service));
-    let is_busy = limited
-        .flat_map(|service| state.slots_of(&service.spec.name).map(move |it| (service, it)))
-        .any(|(service, (id, slot))| {
-            let is_up = slot.placements.iter().any(|p| p.is_running() || service.spec.pinned);
-            is_up && !(state.wants(id) && is_at_rest(service, slot, &[].into()))
-        });
-    if !is_busy || state.is_held() {
+    // This check is much cheaper than planning.
+    let mut limited = state.services.values().filter(|service| limits_stops(service));
+    if !limited.any(|service| may_need_stop(state, service)) || state.is_held() {
         return Vec::new();
     }
+
+    // Plan only the occupied slots of the services that limit their stops.
     let is_limited =
         |id: &SlotId| state.services.get(&id.service).is_some_and(|service| limits_stops(service));
     let mut context = PlanContext::new(state, now);
-    context.work_queue.retain_vacant(|_| false);
+    context.work_queue.clear_vacant();
     context.work_queue.held.retain(is_limited);
     context.blocked = Some(Vec::new());
     run_work_queue(&mut context);
+
     let refused = context.blocked.take().unwrap_or_default();
     let mut stops: Vec<BlockedStop> =
         refused.into_iter().filter_map(|(action, reason)| blocked_stop(&context, action, reason)).collect();
     stops.sort_by(|a, b| a.slot.cmp(&b.slot));
     stops.dedup_by(|a, b| a.slot.service == b.slot.service);
     stops
+}
+
+/// Whether a running or pinned instance of the service is unwanted or needs an action other than a drain.
+fn may_need_stop(state: &State, service: &Service) -> bool {
+    let no_drains = BTreeSet::new();
+    state.slots_of(&service.spec.name).any(|(id, slot)| {
+        let is_protected =
+            slot.placements.iter().any(|placement| placement.is_running() || service.spec.pinned);
+        is_protected && !(state.wants(id) && is_at_rest(service, slot, &no_drains))
+    })
 }
 
 fn limits_stops(service: &Service) -> bool {
@@ -60,9 +70,13 @@ fn limits_stops(service: &Service) -> bool {
 fn blocked_stop(context: &PlanContext<'_>, action: Action, reason: String) -> Option<BlockedStop> {
     let ActionKind::Revoke { generation, .. } = action.kind else { return None };
     let node = context.slot(&action.slot)?.placement(generation)?.node;
+    if context.is_draining(node) {
+        return None;
+    }
+
     // The rest explains the choice of the target.
     let purpose = action.reason.split("; ").next()?.to_owned();
-    (!context.is_draining(node)).then_some(BlockedStop { slot: action.slot, node, purpose, reason })
+    Some(BlockedStop { slot: action.slot, node, purpose, reason })
 }
 
 /// Returns the reason why `min_ready` keeps an instance on a draining node. There is none while its replacement has yet to be
@@ -73,7 +87,10 @@ pub(super) fn blocks_drain(
     placement: &Placement,
 ) -> Option<String> {
     let why = context.state.min_ready_obstacle(slot, placement.generation, context.now)?;
-    let is_movable = settled(context, slot).is_some_and(|p| p.generation == placement.generation);
-    let is_replaced = is_movable && ask(context, slot, Purpose::Leave(placement.node)).is_some();
-    (!is_replaced).then_some(why)
+
+    let is_movable = settled(context, slot).is_some_and(|current| current.generation == placement.generation);
+    if is_movable && ask(context, slot, Purpose::Leave(placement.node)).is_some() {
+        return None;
+    }
+    Some(why)
 }

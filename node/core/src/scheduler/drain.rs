@@ -12,7 +12,7 @@ use crate::promotion::{self, ElectionCause, ReplicaSet};
 use crate::spec::Mode;
 use crate::state::State;
 use crate::state::node::Node;
-use crate::state::slot::{Phase, Placement};
+use crate::state::slot::{Phase, Placement, Slot};
 use crate::time::Timestamp;
 
 /// The other instances wait this long at most for the switchovers. Their starts would take CPU time from the databases while
@@ -20,9 +20,10 @@ use crate::time::Timestamp;
 const SWITCHOVER_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) fn drain(context: &mut PlanContext<'_>) {
-    let draining =
-        context.state.nodes.values().filter(|n| n.drain.is_some() && n.session.is_some() && !n.maintenance);
-    for node in draining.map(|n| n.id).collect::<Vec<_>>() {
+    let is_drained_now = |node: &&Node| node.drain.is_some() && node.session.is_some() && !node.maintenance;
+    let draining: Vec<NodeId> =
+        context.state.nodes.values().filter(is_drained_now).map(|node| node.id).collect();
+    for node in draining {
         drain_node(context, node);
     }
 }
@@ -34,18 +35,21 @@ fn drain_node(context: &mut PlanContext<'_>, node: NodeId) {
         return;
     }
 
-    let here = placements(context, node);
-    let everywhere =
-        |id: &SlotId| context.service(&id.service).is_some_and(|s| s.spec.mode == Mode::Everywhere);
-    let (last, first): (Vec<_>, Vec<_>) = here.into_iter().partition(|(id, _)| everywhere(id));
-    for (slot, generation) in &first {
+    let is_everywhere = |id: &SlotId| {
+        context.service(&id.service).is_some_and(|service| service.spec.mode == Mode::Everywhere)
+    };
+    let (everywhere, others): (Vec<_>, Vec<_>) =
+        placements_in_order(context, node).into_iter().partition(|(id, _)| is_everywhere(id));
+
+    for (slot, generation) in &others {
         if may_start_move(context, node) || overdue {
-            empty(context, node, slot, *generation, overdue);
+            evict(context, node, slot, *generation, overdue);
         }
     }
-    let is_empty = first.is_empty();
-    for (slot, generation) in &last {
-        let may_end = overdue || (is_empty && may_start_move(context, node));
+
+    // An instance of an `everywhere` service has no other node. It stops after all others have left, or at the deadline.
+    for (slot, generation) in &everywhere {
+        let may_end = overdue || (others.is_empty() && may_start_move(context, node));
         if may_end && is_active(context, slot, *generation) {
             context.revoke(slot, *generation, &format!("{} is being drained", context.name(node)));
         }
@@ -72,17 +76,17 @@ fn placements_on<'a>(
     node: NodeId,
 ) -> impl Iterator<Item = (&'a SlotId, &'a Placement)> {
     let held = context.work_queue.held.iter().filter_map(|id| Some((id, context.slot(id)?)));
-    held.flat_map(move |(id, slot)| {
-        slot.placements.iter().filter(move |p| p.node == node).map(move |p| (id, p))
-    })
+    held.flat_map(|(id, slot)| slot.placements.iter().map(move |placement| (id, placement)))
+        .filter(move |(_, placement)| placement.node == node)
 }
 
 /// The placements on the node. Dependencies come first, so that their dependants can follow once they run again; then by
 /// priority.
-fn placements(context: &PlanContext<'_>, node: NodeId) -> Vec<(SlotId, Generation)> {
-    let mut here: Vec<_> = placements_on(context, node).map(|(id, p)| (id.clone(), p.generation)).collect();
+fn placements_in_order(context: &PlanContext<'_>, node: NodeId) -> Vec<(SlotId, Generation)> {
+    let mut here: Vec<_> =
+        placements_on(context, node).map(|(id, placement)| (id.clone(), placement.generation)).collect();
     here.sort_by_cached_key(|(id, _)| {
-        let priority = context.service(&id.service).map_or(0, |s| s.spec.priority);
+        let priority = context.service(&id.service).map_or(0, |service| service.spec.priority);
         (awaited(context, &id.service), std::cmp::Reverse(priority))
     });
     here
@@ -103,27 +107,36 @@ fn awaited(context: &PlanContext<'_>, service: &ServiceName) -> usize {
     seen.len()
 }
 
-fn empty(context: &mut PlanContext<'_>, node: NodeId, slot: &SlotId, generation: Generation, overdue: bool) {
-    let why = format!("{} is being drained", context.name(node));
-    // The instance on the target keeps its reason after the drain has ended.
-    let lasting_reason = format!("drain of {}", context.name(node));
-    let from = settled(context, slot).filter(|p| p.generation == generation);
-    if let Some((from, choice)) = from.zip(ask(context, slot, Purpose::Leave(node))) {
+/// Moves one placement off a draining node, or stops it if it cannot move and need not wait.
+fn evict(context: &mut PlanContext<'_>, node: NodeId, slot: &SlotId, generation: Generation, overdue: bool) {
+    if let Some(from) = settled(context, slot)
+        && from.generation == generation
+        && let Some(choice) = ask(context, slot, Purpose::Leave(node))
+    {
+        // The instance on the target keeps its reason after the drain has ended.
+        let lasting_reason = format!("drain of {}", context.name(node));
         relocate(context, slot, &from, &choice, &lasting_reason);
     }
-    let last_standby =
-        context.state.describe_need(slot).filter(|_| overdue && is_active(context, slot, generation));
-    if let Some((primary, generation)) =
-        last_standby.and_then(|_| context.state.primary_to_stop_before(slot, context.now))
-    {
-        if is_active(context, &primary, generation) {
-            context.revoke(&primary, generation, "its node and that of its last standby are shutting down");
-        }
-        return;
-    }
+
+    let why = format!("{} is being drained", context.name(node));
     if overdue && is_active(context, slot, generation) {
+        // A primary whose node also shuts down stops before its last standby. It would otherwise keep records that no standby has.
+        if context.state.describe_need(slot).is_some()
+            && let Some((primary, primary_generation)) =
+                context.state.primary_to_stop_before(slot, context.now)
+        {
+            if is_active(context, &primary, primary_generation) {
+                context.revoke(
+                    &primary,
+                    primary_generation,
+                    "its node and that of its last standby are shutting down",
+                );
+            }
+            return;
+        }
         context.revoke(slot, generation, &format!("{why}, and the deadline has passed"));
     }
+
     // An instance of a promotable or pinned service is stopped, and returns to its data after the drain.
     if context.state.stays_with_data(&slot.service)
         && is_active(context, slot, generation)
@@ -134,21 +147,23 @@ fn empty(context: &mut PlanContext<'_>, node: NodeId, slot: &SlotId, generation:
 }
 
 fn is_active(context: &PlanContext<'_>, slot: &SlotId, generation: Generation) -> bool {
-    let placement = context.slot(slot).and_then(|s| s.placement(generation));
-    placement.is_some_and(|p| matches!(p.phase, Phase::Active))
+    let placement = context.slot(slot).and_then(|entry| entry.placement(generation));
+    placement.is_some_and(|placement| placement.phase == Phase::Active)
 }
 
 /// Whether the drain may begin another move.
 fn may_start_move(context: &PlanContext<'_>, node: NodeId) -> bool {
-    let limit = context.node(node).and_then(|n| n.drain).map_or(0, |d| d.options.max_parallel);
+    let drain = context.node(node).and_then(|node| node.drain);
+    let limit = drain.map_or(0, |drain| drain.options.max_parallel);
     if limit == 0 {
         return true;
     }
-    let on_its_way = |(id, p): &(&SlotId, &Placement)| {
-        let superseded =
-            context.slot(id).and_then(|s| s.current()).is_some_and(|c| c.generation != p.generation);
-        superseded || p.is_revoking()
+
+    let is_moving = |(id, placement): &(&SlotId, &Placement)| {
+        let current = context.slot(id).and_then(Slot::current);
+        let is_superseded = current.is_some_and(|current| current.generation != placement.generation);
+        is_superseded || placement.is_revoking()
     };
-    let under_way = placements_on(context, node).filter(on_its_way).count();
-    u32::try_from(under_way).is_ok_and(|n| n < limit)
+    let moving = placements_on(context, node).filter(is_moving).count();
+    u32::try_from(moving).is_ok_and(|moving| moving < limit)
 }

@@ -18,16 +18,19 @@ pub(super) fn is_awaited(context: &mut PlanContext<'_>, service: &Service) -> bo
     if !context.state.allows_extra_instance(&service.spec) {
         return false;
     }
+
+    // An extra instance, or another one that still occupies the first unused slot.
     let slot = SlotId { service: service.spec.name.clone(), index: count.into() };
     let present = context.state.slots_of(&slot.service).find_map(|(id, entry)| {
-        entry
-            .placements
-            .iter()
-            .rfind(|p| p.session.is_some() && (*id == slot || service.is_extra(id, p)))
-            .cloned()
+        let counts = |placement: &&Placement| {
+            placement.session.is_some() && (*id == slot || service.is_extra(id, placement))
+        };
+        entry.placements.iter().rfind(counts).cloned()
     });
+
     match present {
         None => start(context, service, &slot),
+        // It has to stop first, which it cannot during maintenance.
         Some(other) if other.is_revoking() || !other.is_extra => context.allows_changes(other.node),
         Some(extra) => {
             !service.is_outdated(&extra)
@@ -38,17 +41,22 @@ pub(super) fn is_awaited(context: &mut PlanContext<'_>, service: &Service) -> bo
 
 /// Returns whether it was started, or can be once a node has reported.
 fn start(context: &mut PlanContext<'_>, service: &Service, slot: &SlotId) -> bool {
+    // It would run the previous version.
     if context.state.fallback_for(service, slot).is_some() {
         return true;
     }
+
     let Some(query) = PlacementQuery::new(context, slot, Purpose::Place) else { return false };
     let Some(choice) = query.choose() else {
         return query.sites().any(|site| query.refusals(&site).all(|refusal| refusal.is_pending()));
     };
     drop(query);
+    if !has_probed(context, choice.target.node, service) {
+        return true;
+    }
+
     let reason = format!("an extra instance for the duration of the update; {}", choice.why);
-    !has_probed(context, choice.target.node, service)
-        || context.step(slot, ActionKind::Assign(choice.target), reason)
+    context.step(slot, ActionKind::Assign(choice.target), reason)
 }
 
 /// Whether this placement of an unwanted slot is an extra instance that the update still needs.
@@ -61,10 +69,13 @@ pub(super) fn is_needed(context: &PlanContext<'_>, id: &SlotId, placement: &Plac
     if is_outdated && !placement.is_running() {
         return false;
     }
+
+    // After a rollback, an outdated extra instance may be the only one that serves.
+    let awaits_restart = |other: &Placement| {
+        other.session.is_some() && service.is_outdated(other) && !(is_outdated && other.is_running())
+    };
     context.wanted_slots(&service).iter().any(|slot| {
-        let current = context.slot(slot).and_then(|entry| entry.current()).filter(|p| p.session.is_some());
-        // After a rollback, an outdated extra instance may be the only one that serves.
-        let awaits_restart = |p: &Placement| service.is_outdated(p) && !(is_outdated && p.is_running());
+        let current = context.slot(slot).and_then(|entry| entry.current());
         is_under_way(context, &service, slot) || current.is_some_and(awaits_restart)
     })
 }
@@ -74,7 +85,9 @@ pub(super) fn updated(context: &PlanContext<'_>, service: &Service) -> usize {
     if !context.state.allows_extra_instance(&service.spec) {
         return 0;
     }
+
     let slots = context.state.slots_of(&service.spec.name);
-    let extra = slots.filter_map(|(id, slot)| slot.current().filter(|p| service.is_extra(id, p)));
-    extra.filter(|p| p.phase == Phase::Active && !service.is_outdated(p)).count()
+    let extras =
+        slots.filter_map(|(id, slot)| slot.current().filter(|current| service.is_extra(id, current)));
+    extras.filter(|extra| extra.phase == Phase::Active && !service.is_outdated(extra)).count()
 }

@@ -25,23 +25,28 @@ pub(super) fn place_vacant_exclusive(context: &mut PlanContext<'_>) {
     place_each(context, |service| service.spec.mode.is_exclusive());
 }
 
-fn place_each(context: &mut PlanContext<'_>, counts: impl Fn(&Service) -> bool) {
+fn place_each(context: &mut PlanContext<'_>, is_selected: impl Fn(&Service) -> bool) {
     context.forget_kept();
-    // The services that could not be placed since the last step, newest first.
     let mut victims = None;
+    // The services that could not be placed since the last step, newest first.
     let mut refused = Vec::<Arc<Service>>::new();
+
     for slot in context.work_queue.by_importance(context, true) {
-        let Some(service) = context.service(&slot.service).filter(|service| counts(service)) else {
+        let Some(service) = context.service(&slot.service) else { continue };
+        if !is_selected(&service) {
             continue;
-        };
-        let steps = context.steps();
+        }
+
         let is_alike = is_interchangeable(context, &service, &slot);
         if is_alike && refused.iter().any(|other| has_same_constraints(context, &other.spec, &service.spec)) {
             continue;
         }
-        let Some(trigger) = trigger(context, &slot).filter(|_| context.state.wants(&slot)) else {
+        let Some(trigger) = trigger(context, &slot) else { continue };
+        if !context.state.wants(&slot) {
             continue;
-        };
+        }
+
+        let steps_before = context.steps();
         if let Some(choice) = ask(context, &slot, Purpose::Place) {
             context.step(&slot, ActionKind::Assign(choice.target), format!("{trigger}{}", choice.why));
         } else {
@@ -51,7 +56,9 @@ fn place_each(context: &mut PlanContext<'_>, counts: impl Fn(&Service) -> bool) 
                 refused.insert(0, service);
             }
         }
-        if context.steps() > steps {
+
+        // A step changes the state on which the refusals were based.
+        if context.steps() > steps_before {
             refused.clear();
         }
     }
@@ -59,23 +66,29 @@ fn place_each(context: &mut PlanContext<'_>, counts: impl Fn(&Service) -> bool) 
 
 /// Whether an instance of `spec` cannot be placed, given that an earlier instance of `refused` could not.
 fn has_same_constraints(context: &PlanContext<'_>, refused: &ServiceSpec, spec: &ServiceSpec) -> bool {
-    // No refusal depended on the identity of the service.
-    let was_generic = || {
-        let placement = &refused.placement;
-        placement.with.is_empty()
-            && placement.max_per_node.is_none()
-            && context.occupancy.apart(&refused.name).next().is_none()
-            && !refused.depends_on_host()
-            && !refused.uses_volumes()
-            && !context.keeps_any()
-            && !context.state.guards_secrets(refused)
-    };
+    if refused.name == spec.name {
+        return true;
+    }
+
     let is_enforced_alike = |host| refused.is_enforced_by(host) == spec.is_enforced_by(host);
-    refused.name == spec.name
-        || ((refused.resources, &refused.ports, &refused.placement, refused.fence)
-            == (spec.resources, &spec.ports, &spec.placement, spec.fence)
-            && [Enforcement::Kernel, Enforcement::User].into_iter().all(is_enforced_alike)
-            && was_generic())
+    let has_same_demands = refused.resources == spec.resources
+        && refused.ports == spec.ports
+        && refused.placement == spec.placement
+        && refused.fence == spec.fence
+        && is_enforced_alike(Enforcement::Kernel)
+        && is_enforced_alike(Enforcement::User);
+    if !has_same_demands {
+        return false;
+    }
+
+    // The result carries over only if no refusal depended on the identity of the service.
+    refused.placement.with.is_empty()
+        && refused.placement.max_per_node.is_none()
+        && context.occupancy.apart(&refused.name).next().is_none()
+        && !refused.depends_on_host()
+        && !refused.uses_volumes()
+        && !context.keeps_any()
+        && !context.state.guards_secrets(refused)
 }
 
 /// Whether a vacant slot is interchangeable with the other such slots of its service, apart from its index.
@@ -92,18 +105,22 @@ pub(super) fn is_interchangeable(context: &PlanContext<'_>, service: &Service, s
 
 /// Why the slot needs a placement now; `None` if it has one, or a lost one may still return.
 fn trigger(context: &PlanContext<'_>, slot: &SlotId) -> Option<String> {
-    let placements = context.slot(slot).map_or(&[][..], |s| &s.placements);
+    let placements = context.slot(slot).map_or(&[][..], |entry| &entry.placements);
     let Some(last) = placements.last() else { return Some(context.loss_of(slot)) };
+
     if context.state.is_pinned(&slot.service) {
         // Only an operator's move abandons an instance on a lost node. After the move, that instance no longer counts.
         let is_moved = context.slot(slot).is_some_and(|entry| entry.requested_node.is_some());
-        let own = context.state.node_with_data(slot);
-        let is_over = |p: &Placement| p.session.is_none() && (is_moved || Some(p.node) != own);
-        return placements.iter().all(is_over).then(String::new);
+        let data_node = context.state.node_with_data(slot);
+        let is_abandoned = |placement: &Placement| {
+            placement.session.is_none() && (is_moved || Some(placement.node) != data_node)
+        };
+        return placements.iter().all(is_abandoned).then(String::new);
     }
-    let replicated =
-        context.service(&slot.service).is_some_and(|s| matches!(s.spec.mode, Mode::Replicated { .. }));
-    if !replicated || placements.iter().any(|p| !may_be_replaced(context, slot, p)) {
+
+    let service = context.service(&slot.service);
+    let is_replicated = service.is_some_and(|service| matches!(service.spec.mode, Mode::Replicated { .. }));
+    if !is_replicated || !placements.iter().all(|placement| may_be_replaced(context, slot, placement)) {
         return None;
     }
     Some(format!("replaces the instance lost with {}; ", context.name(last.node)))
@@ -116,8 +133,9 @@ fn may_be_replaced(context: &PlanContext<'_>, slot: &SlotId, placement: &Placeme
         // It is being stopped. Without a session, no report on it arrives until its node returns.
         Phase::Revoking { .. } => placement.session.is_none() && !context.brake_is_on,
         Phase::Orphaned { since } => {
-            let patience = context.service(&slot.service).map(|s| s.spec.replace_after).unwrap_or_default();
-            context.now >= since.plus(patience) && !context.brake_is_on
+            let service = context.service(&slot.service);
+            let replace_after = service.map(|service| service.spec.replace_after).unwrap_or_default();
+            context.now >= since.plus(replace_after) && !context.brake_is_on
         }
     }
 }

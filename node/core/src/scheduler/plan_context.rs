@@ -87,16 +87,17 @@ impl<'a> PlanContext<'a> {
         // Planned placements are newer than everything in the state, as they will be when the plan is applied.
         let state =
             State { revision: Revision(given.revision.0 + 1), now: given.now.max(now), ..given.clone() };
-        let node = |node: &'a Node| {
+        let with_session = |node: &'a Node| {
             let session = node.session.and_then(|session| given.sessions.get(&session));
             (node, session, is_open(node, session))
         };
+
         Self {
             given,
             state,
             now,
             occupancy,
-            nodes: given.nodes.values().map(node).collect(),
+            nodes: given.nodes.values().map(with_session).collect(),
             alike: RefCell::default(),
             matching: RefCell::default(),
             residents: Residents::default(),
@@ -122,8 +123,10 @@ impl<'a> PlanContext<'a> {
 
     /// The prefix of the reason for a slot that was freed by the node loss being handled; otherwise empty.
     pub(super) fn loss_of(&self, slot: &SlotId) -> String {
-        let freed = self.freed.as_ref().filter(|(_, slots)| slots.contains(slot));
-        freed.map(|(node, _)| format!("{node} was lost; ")).unwrap_or_default()
+        match &self.freed {
+            Some((node, slots)) if slots.contains(slot) => format!("{node} was lost; "),
+            _ => String::new(),
+        }
     }
 
     /// Reserves a node for a slot, unless it is already reserved.
@@ -172,21 +175,23 @@ impl<'a> PlanContext<'a> {
     /// Tries a step and plans it if it changes something.
     pub(super) fn step(&mut self, slot: &SlotId, kind: ActionKind, reason: String) -> bool {
         let before = self.state.slots.get(slot).cloned().unwrap_or_default();
+
         // A placement made by this plan has no generation yet that a further step could name, so that step waits for the next
         // plan.
         let planned = Generation(self.state.revision.0);
-        let touches = match kind {
+        let touches_planned = match kind {
             ActionKind::Assign(_) => before.placement(planned).is_some(),
             ActionKind::Revoke { generation, .. }
             | ActionKind::Abandon { generation }
             | ActionKind::Keep { generation }
             | ActionKind::Update { generation } => generation == planned,
         };
-        if touches {
+        if touches_planned {
             return false;
         }
+
         let action = Action { slot: slot.clone(), kind, reason };
-        let declared = self.state.services.clone();
+        let services_before = self.state.services.clone();
         if let Err(why) = self.state.try_action(&action, &mut self.occupancy) {
             if let Some(blocked) = &mut self.blocked
                 && (min_ready::is_cause_of(&why) || self.state.need_against(&action).is_some())
@@ -195,12 +200,14 @@ impl<'a> PlanContext<'a> {
             }
             return false;
         }
+
         let after = self.state.slots.get(slot).cloned().unwrap_or_default();
         if before == after {
             return false;
         }
+
         self.residents.changed(&self.occupancy, slot, &before, &after);
-        if !declared.ptr_eq(&self.state.services) {
+        if !services_before.ptr_eq(&self.state.services) {
             // A rollout that cannot continue may have been reverted.
             let held = std::mem::take(&mut self.work_queue.held);
             self.work_queue = WorkQueue::of(self);
@@ -263,12 +270,15 @@ impl<'a> PlanContext<'a> {
         if let Some(known) = self.alike.borrow().get(label) {
             return Rc::clone(known);
         }
-        let mut values = BTreeMap::new();
+
+        let mut number_of_value = BTreeMap::new();
         let mut alike = Vec::with_capacity(self.nodes.len());
         for site in self.sites(self.everywhere()) {
-            let next = values.len();
-            alike.push(*values.entry(site.labels().get(label)).or_insert(next));
+            let unused = number_of_value.len();
+            let number = number_of_value.entry(site.labels().get(label)).or_insert(unused);
+            alike.push(*number);
         }
+
         let alike: Rc<[usize]> = alike.into();
         self.alike.borrow_mut().insert(label.to_owned(), Rc::clone(&alike));
         alike
@@ -276,12 +286,13 @@ impl<'a> PlanContext<'a> {
 
     /// Whether each node matches a preference, by node index.
     pub(super) fn matching(&self, preference: &Preference) -> Rc<[bool]> {
-        let words = preference.label.to_string();
-        if let Some(known) = self.matching.borrow().get(&words) {
+        let key = preference.label.to_string();
+        if let Some(known) = self.matching.borrow().get(&key) {
             return Rc::clone(known);
         }
+
         let matching: Rc<[bool]> = self.sites(self.everywhere()).map(|site| site.suits(preference)).collect();
-        self.matching.borrow_mut().insert(words, Rc::clone(&matching));
+        self.matching.borrow_mut().insert(key, Rc::clone(&matching));
         matching
     }
 
@@ -320,7 +331,8 @@ impl<'a> PlanContext<'a> {
 
     /// The indices of the slots that a service should have.
     pub(super) fn wanted(&self, service: &Service) -> impl Iterator<Item = u64> + use<> {
-        let (count, nodes) = match service.spec.mode {
+        // The indices are either the first `count` numbers, or the ids of members or nodes.
+        let (count, ids) = match service.spec.mode {
             _ if !service.wanted => (0, Vec::new()),
             Mode::Exclusive => (1, Vec::new()),
             Mode::Job => (u64::from(service.wants_run()), Vec::new()),
@@ -335,7 +347,7 @@ impl<'a> PlanContext<'a> {
                 (0, self.sites(self.everywhere()).filter(suits).map(|site| site.node.id.0).collect())
             }
         };
-        (0..count).chain(nodes)
+        (0..count).chain(ids)
     }
 
     /// Whether a service in `after` is not running, or a release command has yet to succeed.
@@ -358,17 +370,23 @@ fn is_open(node: &Node, session: Option<&Session>) -> bool {
 /// Whether mass-failure protection is active. `apply` also calls this, so a change needs a new feature level.
 #[must_use]
 pub fn is_mass_failure(state: &State, now: Timestamp) -> bool {
-    let known = state.nodes.values().filter(|n| n.lost.is_none_or(|l| l.cause != LostCause::Joining));
+    let has_joined = |node: &&Node| node.lost.is_none_or(|lost| lost.cause != LostCause::Joining);
     let lost = recent_losses(state, now).count();
-    lost >= 2 && 2 * lost > known.count()
+    lost >= 2 && 2 * lost > state.nodes.values().filter(has_joined).count()
 }
 
 /// The times of the node losses that count for mass-failure protection.
 pub(super) fn recent_losses(state: &State, now: Timestamp) -> impl Iterator<Item = Timestamp> {
-    let losses = state.nodes.values().filter_map(|n| n.lost);
-    let counts =
-        move |lost: &Lost| lost.cause != LostCause::Joining && now.since(lost.since) < MASS_FAILURE_WINDOW;
-    let deferred = state.sessions.values().filter_map(|session| session.deferred_close);
-    let deferred = deferred.map(|deferred| Lost { since: deferred.since, cause: LostCause::Silent });
-    losses.chain(deferred).filter(counts).map(|lost| lost.since)
+    let closed = state.nodes.values().filter_map(|node| node.lost);
+    // A host is silent even if the close of its session is deferred (LEASES.md R29).
+    let deferred = state
+        .sessions
+        .values()
+        .filter_map(|session| session.deferred_close)
+        .map(|deferred| Lost { since: deferred.since, cause: LostCause::Silent });
+
+    closed
+        .chain(deferred)
+        .filter(move |lost| lost.cause != LostCause::Joining && now.since(lost.since) < MASS_FAILURE_WINDOW)
+        .map(|lost| lost.since)
 }

@@ -11,6 +11,7 @@ use crate::id::{NodeId, ServiceName, SlotId};
 use crate::probe::{Outcome, Probe, kind};
 use crate::spec::{Mode, ServiceSpec};
 use crate::state::State;
+use crate::state::node::Node;
 use crate::state::service::Service;
 use crate::state::slot::{Phase, Placement};
 
@@ -19,17 +20,12 @@ const KINDS: [&str; 3] = [kind::START, kind::WRITE, kind::DRBD];
 
 /// The nodes that report a failed probe that can affect placement, or have a closed ingress port. Usually there are none.
 pub(super) fn failing_nodes(state: &State) -> Vec<NodeId> {
-    let nodes = state.nodes.values();
-    nodes
-        .filter(|node| {
-            node.report
-                .probes
-                .iter()
-                .any(|(probe, it)| it.failure().is_some() && probe.kind != kind::PACKET_FILTER)
-                || state.closed_ingress_port(node.id).is_some()
-        })
-        .map(|node| node.id)
-        .collect()
+    let is_failing = |node: &&Node| {
+        let mut probes = node.report.probes.iter();
+        probes.any(|(probe, outcome)| outcome.failure().is_some() && probe.kind != kind::PACKET_FILTER)
+            || state.closed_ingress_port(node.id).is_some()
+    };
+    state.nodes.values().filter(is_failing).map(|node| node.id).collect()
 }
 
 /// The failed probe that predicts that a service would not work on the node `to`. `from` is the node that it leaves or has
@@ -39,11 +35,15 @@ pub fn failed_probe(state: &State, spec: &ServiceSpec, from: Option<NodeId>, to:
     if let Some((probe, cause)) = own_failure(state, &spec.name, to) {
         return Some(Refused::Probe { kind: probe.kind.clone(), cause: cause.to_owned() });
     }
-    let fault = |node: NodeId| state.site_address_fault(node).or_else(|| state.closed_ingress_port(node));
-    let cause = fault(to)?;
-    let is_worse = from.is_none_or(|from| fault(from).is_none());
-    (is_worse && state.is_site_address(spec))
-        .then(|| Refused::Probe { kind: kind::INGRESS.to_owned(), cause: cause.to_owned() })
+
+    let ingress_fault =
+        |node: NodeId| state.site_address_fault(node).or_else(|| state.closed_ingress_port(node));
+    let cause = ingress_fault(to)?;
+    let is_worse = from.is_none_or(|from| ingress_fault(from).is_none());
+    if !is_worse || !state.is_site_address(spec) {
+        return None;
+    }
+    Some(Refused::Probe { kind: kind::INGRESS.to_owned(), cause: cause.to_owned() })
 }
 
 fn own_failure<'a>(state: &'a State, service: &'a ServiceName, node: NodeId) -> Option<(&'a Probe, &'a str)> {
@@ -56,6 +56,7 @@ pub(super) fn followers(context: &PlanContext<'_>, fit: &Fit<'_>) -> Vec<Service
     if context.failing.is_empty() || leader.mode != Mode::Exclusive {
         return Vec::new();
     }
+
     let follows = |spec: &&ServiceSpec| {
         (spec.placement.with.contains(&leader.name) || fit.partners.contains(&spec.name))
             && spec.mode == Mode::Exclusive
@@ -91,36 +92,42 @@ pub(super) fn follow_ingress(context: &mut PlanContext<'_>) {
     if !has_failure && state.ingress.settings.require.is_empty() {
         return;
     }
+
     let addresses = state.services.values().filter(|service| state.is_site_address(&service.spec));
     let slots: Vec<SlotId> = addresses
         .flat_map(|service| state.slots_of(&service.spec.name))
         .map(|(slot, _)| slot.clone())
         .collect();
+
     for slot in slots {
         let Some(from) = settled(context, &slot) else { continue };
-        if let Some(choice) = working_ingress(context, &slot, &from) {
-            let name = context.name(from.node);
-            let why = match context.state.ingress_failure(from.node) {
-                Some(_) => format!("the ingress on {name} failed"),
-                None => format!("{name} is not an ingress node"),
-            };
-            relocate(context, &slot, &from, &choice, &why);
+        if context.state.site_address_fault(from.node).is_none() {
+            continue;
         }
+        let Some(choice) = working_ingress(context, &slot, &from) else { continue };
+
+        let name = context.name(from.node);
+        let why = match context.state.ingress_failure(from.node) {
+            Some(_) => format!("the ingress on {name} failed"),
+            None => format!("{name} is not an ingress node"),
+        };
+        relocate(context, &slot, &from, &choice, &why);
     }
 }
 
+/// The best other node whose ingress passes its probe.
 fn working_ingress(context: &PlanContext<'_>, slot: &SlotId, from: &Placement) -> Option<Choice> {
     let service = context.service(&slot.service)?;
     let probe = Probe::of_host(kind::INGRESS);
-    context.state.site_address_fault(from.node)?;
     let is_target = |node: NodeId| {
         context.state.probe(node, &probe) == Some(&Outcome::Passed)
             && context.state.site_address_fault(node).is_none()
             && own_failure(&context.state, &service.spec.name, node).is_none()
             && (!service.is_outdated(from) || has_probed(context, node, &service))
     };
-    // A port that is closed to other nodes may still be open to clients.
     let is_open = |node: NodeId| is_target(node) && context.state.closed_ingress_port(node).is_none();
+
     let query = PlacementQuery::new(context, slot, Purpose::Improve(from.node))?;
+    // A port that is closed to other nodes may still be open to clients, so such a node is the second choice.
     query.choose_among(is_open).or_else(|| query.choose_among(is_target))
 }

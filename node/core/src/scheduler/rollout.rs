@@ -11,7 +11,7 @@ use crate::plan::{Action, ActionKind};
 use crate::spec::Mode;
 use crate::state::State;
 use crate::state::service::Service;
-use crate::state::slot::{InstanceState, Phase, Placement};
+use crate::state::slot::{InstanceState, Phase, Placement, Slot};
 use crate::time::Timestamp;
 
 /// An instance keeps the reason for its placement all its life, so no reason may describe an operation as current.
@@ -28,18 +28,23 @@ pub(super) fn roll_out(context: &mut PlanContext<'_>) {
 
 /// `slots` are the service's slots in the work queue, which include all outdated ones.
 fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[SlotId]) {
-    let mut old: Vec<(SlotId, Placement)> = slots
-        .iter()
-        .filter_map(|s| restartable(context, s).map(|p| (s.clone(), p)))
-        .filter(|(_, p)| service.is_outdated(p) && !context.is_draining(p.node))
-        .collect();
-    if old.is_empty() || !may_go_on(context, service, &context.wanted_slots(service)) {
+    let mut outdated: Vec<(SlotId, Placement)> = Vec::new();
+    for slot in slots {
+        if let Some(placement) = restartable(context, slot)
+            && service.is_outdated(&placement)
+            && !context.is_draining(placement.node)
+        {
+            outdated.push((slot.clone(), placement));
+        }
+    }
+    if outdated.is_empty() || !may_go_on(context, service, &context.wanted_slots(service)) {
         return;
     }
+
     // The primary of a promotable service comes last, so that its role moves only once.
-    if old.len() > 1 {
-        old.retain(|(slot, _)| !context.state.is_primary(slot));
-    } else if let [(slot, placement)] = &old[..]
+    if outdated.len() > 1 {
+        outdated.retain(|(slot, _)| !context.state.is_primary(slot));
+    } else if let [(slot, placement)] = &outdated[..]
         && context.state.is_primary(slot)
         && let Some(reason) = outdated_needed_standby(context, service)
     {
@@ -49,18 +54,28 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
         }
         return;
     }
-    old.retain(|(slot, from)| !(from.is_running() && has_only_unfit_successors(context, slot)));
+    outdated
+        .retain(|(slot, placement)| !(placement.is_running() && has_only_unfit_successors(context, slot)));
+
     // Instances that are not running go first, because the change may fix them.
-    old.sort_by_key(|(_, p)| p.is_running());
-    for (slot, from) in &old {
+    outdated.sort_by_key(|(_, placement)| placement.is_running());
+    restart_one(context, service, &outdated);
+}
+
+/// Restarts the first of these instances that can be restarted now. The next pass checks `max_parallel` again.
+fn restart_one(context: &mut PlanContext<'_>, service: &Service, outdated: &[(SlotId, Placement)]) {
+    for (slot, from) in outdated {
         // It would come back with the previous version.
         if context.state.fallback_for(service, slot).is_some() {
             continue;
         }
+
+        // Without a node for a replacement, an extra instance may have to take the load first.
         let elsewhere = replacement_first(context, service, slot, from);
         if elsewhere.is_none() && from.is_running() && extra::is_awaited(context, service) {
             return;
         }
+
         let choice = less_crowded(context, service, slot, from)
             .or(elsewhere)
             .or_else(|| ask(context, slot, Purpose::Stay(from.node)));
@@ -68,10 +83,11 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
         if !has_probed(context, choice.target.node, service) {
             continue;
         }
-        let stays = choice.target.node == from.node;
-        if (stays && update_tasks(context, slot, from))
-            || relocate(context, slot, from, &choice, RESTART_REASON)
-        {
+
+        if choice.target.node == from.node && update_tasks(context, slot, from) {
+            return;
+        }
+        if relocate(context, slot, from, &choice, RESTART_REASON) {
             return;
         }
     }
@@ -90,11 +106,14 @@ fn update_tasks(context: &mut PlanContext<'_>, slot: &SlotId, placement: &Placem
 fn outdated_needed_standby(context: &PlanContext<'_>, service: &Service) -> Option<String> {
     let name = &service.spec.name;
     let (set, members) = context.state.replica_set(name, context.now)?;
-    context.state.slots_of(name).find_map(|(id, slot)| {
-        slot.current().filter(|placement| service.is_outdated(placement))?;
-        let need = set.need_against_restart(&members, id.index)?;
-        Some(format!("{id} must be restarted first, but {}", set.describe_wait(&members, need)))
-    })
+
+    for (id, slot) in context.state.slots_of(name) {
+        let is_outdated = slot.current().is_some_and(|placement| service.is_outdated(placement));
+        if is_outdated && let Some(need) = set.need_against_restart(&members, id.index) {
+            return Some(format!("{id} must be restarted first, but {}", set.describe_wait(&members, need)));
+        }
+    }
+    None
 }
 
 /// The times at which the rollouts of promotable services stop waiting for an election.
@@ -109,10 +128,11 @@ pub(super) fn ends_of_settling(state: &State) -> impl Iterator<Item = Timestamp>
 
 /// Whether this is a primary whose restart would elect a standby with a failed probe.
 fn has_only_unfit_successors(context: &PlanContext<'_>, slot: &SlotId) -> bool {
-    context.state.is_primary(slot)
-        && context.state.replica_set(&slot.service, context.now).is_some_and(|(set, members)| {
-            !set.has_successor(&members) && members.hosts.values().any(|host| host.failed_probe.is_some())
-        })
+    if !context.state.is_primary(slot) {
+        return false;
+    }
+    let Some((set, members)) = context.state.replica_set(&slot.service, context.now) else { return false };
+    !set.has_successor(&members) && members.hosts.values().any(|host| host.failed_probe.is_some())
 }
 
 /// A node with fewer instances of the service, for an instance that is down or runs a version that was reverted. A failure may
@@ -123,19 +143,20 @@ fn less_crowded(
     slot: &SlotId,
     from: &Placement,
 ) -> Option<Choice> {
-    let is_reverted = service.former.iter().any(|former| former.left && former.made == from.made);
     let is_replicated = matches!(service.spec.mode, Mode::Replicated { .. });
-    if !is_replicated
-        || service.spec.pinned
-        || !service.runs_former(from)
-        || (from.is_running() && !is_reverted)
-    {
+    if !is_replicated || service.spec.pinned || !service.runs_former(from) {
         return None;
     }
+    let is_reverted = service.former.iter().any(|former| former.left && former.made == from.made);
+    if from.is_running() && !is_reverted {
+        return None;
+    }
+
     let siblings = context.siblings(slot);
-    let on =
+    let siblings_on =
         |node: NodeId| context.site(node).and_then(|site| siblings.get(site.at)).copied().unwrap_or_default();
-    ask(context, slot, Purpose::Improve(from.node)).filter(|choice| on(choice.target.node) < on(from.node))
+    let choice = ask(context, slot, Purpose::Improve(from.node))?;
+    (siblings_on(choice.target.node) < siblings_on(from.node)).then_some(choice)
 }
 
 /// Another node for the replacement of a worker or an instance that drains its connections, so that the service keeps its capacity.
@@ -154,18 +175,19 @@ fn replacement_first(
     if service.spec.updates_with_extra_instance() {
         return None;
     }
+
+    let mut query = PlacementQuery::new(context, slot, Purpose::Improve(from.node))?;
     // If the new version fails its probe everywhere, a replacement that fails is better than a restart in place.
-    let query = PlacementQuery {
-        is_planned: false,
-        ..PlacementQuery::new(context, slot, Purpose::Improve(from.node))?
-    };
+    query.is_planned = false;
     let choice = query.choose()?;
     let here = context.site(from.node)?.at;
     let there = context.site(choice.target.node)?.at;
+
     // No port keeps two workers apart.
     if service.spec.is_worker() && context.siblings(slot).get(there).is_some_and(|count| *count > 0) {
         return None;
     }
+
     let beside = |at| query.spread.as_ref().map_or(0, |spread| spread.beside(at));
     let is_as_good =
         beside(there) <= beside(here) && query.preferences.weight(there) >= query.preferences.weight(here);
@@ -175,15 +197,16 @@ fn replacement_first(
 /// Whether another instance may be stopped now.
 fn may_go_on(context: &PlanContext<'_>, service: &Service, slots: &[SlotId]) -> bool {
     let under_way = slots.iter().filter(|slot| is_under_way(context, service, slot)).count();
-    let most = usize::try_from(service.spec.update.max_parallel).unwrap_or(usize::MAX);
-    let is_new = |slot: &&SlotId| {
-        let current = context.slot(slot).and_then(|s| s.current());
+    let max_parallel = usize::try_from(service.spec.update.max_parallel).unwrap_or(usize::MAX);
+
+    let is_updated = |slot: &&SlotId| {
+        let Some(current) = context.slot(slot).and_then(Slot::current) else { return false };
         // An instance that is being restarted comes back as a canary.
-        let returns = |p: &Placement| matches!(p.phase, Phase::Revoking { target: Some(_), .. });
-        current.is_some_and(|p| !service.is_outdated(p) || returns(p))
+        !service.is_outdated(current) || matches!(current.phase, Phase::Revoking { target: Some(_), .. })
     };
-    let new = slots.iter().filter(is_new).count() + extra::updated(context, service);
-    under_way < most && !service.is_paused() && !service.waits_after(new)
+    let updated = slots.iter().filter(is_updated).count() + extra::updated(context, service);
+
+    under_way < max_parallel && !service.is_paused() && !service.waits_after(updated)
 }
 
 /// Whether an instance is being stopped, or has not yet been healthy for long enough. Such instances count against
@@ -195,23 +218,28 @@ pub(super) fn is_under_way(context: &PlanContext<'_>, service: &Service, slot: &
         let is_bound = service.spec.mode == Mode::Everywhere || service.spec.pinned;
         return !entry.failures.is_empty() && (!is_bound || has_place(context, slot));
     };
+
     let is_new = matches!(last.phase, Phase::Active) && !service.is_outdated(last);
-    let starting = is_new && healthy_since(service, last).is_none_or(|since| since > context.now);
-    let stopping = last.is_revoking() && last.session.is_some();
-    let doubled = older.iter().any(|p| p.session.is_some());
-    starting || stopping || doubled
+    let is_starting = is_new && healthy_since(service, last).is_none_or(|since| since > context.now);
+    let is_stopping = last.is_revoking() && last.session.is_some();
+    let has_predecessor = older.iter().any(|placement| placement.session.is_some());
+    is_starting || is_stopping || has_predecessor
 }
 
 /// Whether the host of an `everywhere` or pinned instance would take it, were it not for its failures.
 fn has_place(context: &PlanContext<'_>, slot: &SlotId) -> bool {
     let is_pinned = context.state.is_pinned(&slot.service);
-    let own = if is_pinned { context.state.node_with_data(slot) } else { Some(NodeId(slot.index)) };
+    let own_node = if is_pinned { context.state.node_with_data(slot) } else { Some(NodeId(slot.index)) };
+    let Some(site) = own_node.and_then(|node| context.site(node)) else { return false };
+
     // A cordoned node still takes its pinned instances.
-    let site = own
-        .and_then(|own| context.site(own))
-        .filter(|site| site.is_open || (is_pinned && site.session.is_some()));
+    let accepts_it = site.is_open || (is_pinned && site.session.is_some());
+    if !accepts_it {
+        return false;
+    }
+
     let fit = Fit::new(&context.state, &context.occupancy, slot, None);
-    site.zip(fit).is_some_and(|(site, fit)| fit.objection(&site).is_none())
+    fit.is_some_and(|fit| fit.objection(&site).is_none())
 }
 
 /// The time from which an instance counts as started.
@@ -225,16 +253,29 @@ pub(super) fn healthy_since(service: &Service, placement: &Placement) -> Option<
 
 /// The times at which restarted instances will have been healthy for long enough, for each service with more to restart.
 pub(super) fn next_steps(state: &State) -> impl Iterator<Item = Timestamp> {
-    let trials = state.slots.iter().filter(|(_, slot)| slot.current().is_some_and(|p| p.on_trial));
-    let mut tried: Vec<_> = trials.map(|(id, _)| &id.service).collect();
-    tried.dedup();
-    let services = tried.into_iter().filter_map(|name| state.services.get(name));
-    let services = services.filter(|service| service.wanted && !service.is_paused());
-    services.flat_map(|service| {
-        let current = || state.slots_of(&service.spec.name).filter_map(|(_, slot)| slot.current());
-        let mut all = state.slots_of(&service.spec.name).flat_map(|(_, slot)| &slot.placements);
-        let is_waited_for = all.any(|p| p.is_extra || service.is_outdated(p));
-        let trials = current().filter(|p| p.on_trial).filter(move |_| is_waited_for);
-        trials.filter_map(|p| healthy_since(service, p)).collect::<Vec<_>>()
+    let mut with_trials: Vec<_> = state
+        .slots
+        .iter()
+        .filter(|(_, slot)| slot.current().is_some_and(|placement| placement.on_trial))
+        .map(|(id, _)| &id.service)
+        .collect();
+    // Slots are sorted by service.
+    with_trials.dedup();
+
+    let has_more_to_restart = |service: &Service| {
+        let mut placements = state.slots_of(&service.spec.name).flat_map(|(_, slot)| &slot.placements);
+        placements.any(|placement| placement.is_extra || service.is_outdated(placement))
+    };
+    let rolling = with_trials
+        .into_iter()
+        .filter_map(|name| state.services.get(name))
+        .filter(move |service| service.wanted && !service.is_paused() && has_more_to_restart(service));
+
+    rolling.flat_map(|service| {
+        state
+            .slots_of(&service.spec.name)
+            .filter_map(|(_, slot)| slot.current())
+            .filter(|placement| placement.on_trial)
+            .filter_map(|placement| healthy_since(service, placement))
     })
 }

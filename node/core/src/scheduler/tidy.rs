@@ -26,12 +26,15 @@ pub(super) fn tidy(context: &mut PlanContext<'_>) {
 fn end_all(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
     let why = why_unwanted(context, id);
     for placement in &slot.placements {
-        let ends = matches!(placement.phase, Phase::Revoking { target: None, .. });
-        if !ends && context.allows_changes(placement.node) && !extra::is_needed(context, id, placement) {
-            let is_extra = placement.is_extra && context.service(&id.service).is_some_and(|it| it.wanted);
-            let why = if is_extra { "the update no longer needs this extra instance" } else { &why };
-            context.revoke(id, placement.generation, why);
+        let is_ending = matches!(placement.phase, Phase::Revoking { target: None, .. });
+        if is_ending || !context.allows_changes(placement.node) || extra::is_needed(context, id, placement) {
+            continue;
         }
+
+        let is_extra =
+            placement.is_extra && context.service(&id.service).is_some_and(|service| service.wanted);
+        let why = if is_extra { "the update no longer needs this extra instance" } else { &why };
+        context.revoke(id, placement.generation, why);
     }
 }
 
@@ -55,48 +58,56 @@ fn why_unwanted(context: &PlanContext<'_>, id: &SlotId) -> String {
 
 /// Resolves a wanted slot with several placements. The newest one is current.
 fn settle(context: &mut PlanContext<'_>, id: &SlotId, slot: &Slot) {
-    let Some((last, older)) = slot.placements.split_last() else { return };
-    let Some(service) = context.service(&id.service).filter(|s| !s.spec.mode.is_exclusive()) else { return };
-    for placement in older {
-        if !context.allows_changes(placement.node) {
+    let Some((newest, older)) = slot.placements.split_last() else { return };
+    let Some(service) = context.service(&id.service) else { return };
+    if service.spec.mode.is_exclusive() {
+        return;
+    }
+
+    for old in older {
+        if !context.allows_changes(old.node) {
             continue;
         }
-        let awaits_trial = awaits_trial(&service, placement, last);
-        match placement.phase {
-            Phase::Orphaned { .. } if context.node(placement.node).is_none() => {
-                let generation = placement.generation;
+
+        let generation = old.generation;
+        let awaits_trial = awaits_trial(&service, old, newest);
+        // `Keep` revokes all other placements of the slot, so nothing is left to resolve after it.
+        match old.phase {
+            Phase::Orphaned { .. } if context.node(old.node).is_none() => {
                 context.step(id, ActionKind::Abandon { generation }, "its node left the cluster".to_owned());
             }
             // It stays recorded until its node returns, so that it can be stopped then.
             Phase::Orphaned { .. } | Phase::Revoking { target: None, .. } => {}
             Phase::Revoking { target: Some(_), .. } => {
-                context.revoke(id, placement.generation, "another instance has replaced it");
+                context.revoke(id, generation, "another instance has replaced it");
             }
-            Phase::Active if awaits_trial && (service.is_paused() || is_obsolete(&service, last)) => {
-                let keep = ActionKind::Keep { generation: placement.generation };
+            Phase::Active if awaits_trial && (service.is_paused() || is_obsolete(&service, newest)) => {
                 let why = "the version of its replacement was not accepted".to_owned();
-                if context.allows_changes(last.node) && context.step(id, keep, why) {
+                if context.allows_changes(newest.node)
+                    && context.step(id, ActionKind::Keep { generation }, why)
+                {
                     return;
                 }
             }
-            Phase::Active if awaits_trial && service.is_on_trial(last, context.now) => {}
-            Phase::Active if last.is_running() => {
-                let why = format!("the instance on {} has replaced it", context.name(last.node));
-                context.revoke(id, placement.generation, &why);
+            // Both run until the trial is decided.
+            Phase::Active if awaits_trial && service.is_on_trial(newest, context.now) => {}
+            Phase::Active if newest.is_running() => {
+                let why = format!("the instance on {} has replaced it", context.name(newest.node));
+                context.revoke(id, generation, &why);
             }
-            Phase::Active if may_stay(context, &service, placement, last) => {
-                let generation = placement.generation;
-                let why = match last.session {
-                    Some(_) if is_obsolete(&service, last) => {
-                        "its replacement is of an obsolete version".to_owned()
-                    }
-                    Some(_) => format!("{} returned in time", context.name(placement.node)),
-                    None => format!("its replacement was lost with {}", context.name(last.node)),
+            Phase::Active if may_stay(context, &service, old, newest) => {
+                let why = if newest.session.is_none() {
+                    format!("its replacement was lost with {}", context.name(newest.node))
+                } else if is_obsolete(&service, newest) {
+                    "its replacement is of an obsolete version".to_owned()
+                } else {
+                    format!("{} returned in time", context.name(old.node))
                 };
                 if context.step(id, ActionKind::Keep { generation }, why) {
                     return;
                 }
             }
+            // It stays until its replacement runs.
             Phase::Active => {}
         }
     }
@@ -113,19 +124,24 @@ fn awaits_trial(service: &Service, old: &Placement, replacement: &Placement) -> 
 /// Whether an old instance may stay: it returned after its replacement was placed and is still suitable (LEASES.md R13), or the
 /// replacement was lost before it took over.
 fn may_stay(context: &PlanContext<'_>, service: &Service, old: &Placement, replacement: &Placement) -> bool {
-    let failed = matches!(old.observed.state, InstanceState::Failed | InstanceState::Stopped);
-    if failed || !context.allows_changes(replacement.node) {
+    let has_ended = matches!(old.observed.state, InstanceState::Failed | InstanceState::Stopped);
+    if has_ended || !context.allows_changes(replacement.node) {
         return false;
     }
-    // A session's id is the log index at which it was opened, as a generation is that of its placement.
-    let came_back = old.session.is_some_and(|session| session.0 > replacement.generation.0);
-    let is_usable = context.node(old.node).is_some_and(|n| n.drain.is_none() && !n.maintenance);
-    let as_good = !service.is_outdated(old) && is_usable;
-    if is_usable && old.is_running() && is_obsolete(service, replacement) {
+
+    let is_node_usable = context.node(old.node).is_some_and(|node| node.drain.is_none() && !node.maintenance);
+    if is_node_usable && old.is_running() && is_obsolete(service, replacement) {
         return true;
     }
+
     // If the old instance has to move anyway, it gets another replacement.
-    replacement.session.is_none() || (came_back && as_good)
+    if replacement.session.is_none() {
+        return true;
+    }
+
+    // A session's id is the log index at which it was opened, as a generation is that of its placement.
+    let came_back = old.session.is_some_and(|session| session.0 > replacement.generation.0);
+    came_back && !service.is_outdated(old) && is_node_usable
 }
 
 /// Whether a replacement that a rolling update started first belongs to a version that has since been reverted or superseded.

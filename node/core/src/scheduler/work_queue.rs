@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan_context::PlanContext;
-use crate::id::{NodeId, SlotId};
+use crate::id::{NodeId, ServiceName, SlotId};
 use crate::state::service::Service;
 use crate::state::slot::{InstanceState, Phase, Placement, Slot};
 
@@ -20,47 +20,63 @@ pub(super) struct WorkQueue {
 
 impl WorkQueue {
     pub(super) fn of(context: &PlanContext<'_>) -> Self {
+        let state = &context.state;
+        let draining: BTreeSet<NodeId> =
+            state.nodes.values().filter(|node| node.drain.is_some()).map(|node| node.id).collect();
+        // Whether an open node meets a list of requirements. Many services have the same ones.
+        let mut has_open_node = BTreeMap::new();
         let mut work_queue = Self::default();
-        let draining = context.state.nodes.values().filter(|node| node.drain.is_some());
-        let draining: BTreeSet<NodeId> = draining.map(|node| node.id).collect();
-        // Many services have the same requirements.
-        let mut suited = BTreeMap::new();
-        // Services and slots are both sorted by service name.
-        let mut slots = context.state.slots.iter().peekable();
-        for (name, service) in &context.state.services {
+
+        // Services and slots are both sorted by service name, so one walk through each pairs them.
+        let mut slots = state.slots.iter().peekable();
+        for (name, service) in &state.services {
             while let Some((orphan, _)) = slots.next_if(|(id, _)| id.service < *name) {
                 work_queue.held.insert(orphan.clone());
             }
-            let before = work_queue.vacant.len();
-            let mut vacant = |index| {
-                let slot = SlotId { service: name.clone(), index };
-                work_queue.vacant.push((Reverse(service.spec.priority), slot));
-            };
+
+            // The wanted indices and the service's slots are both sorted too.
+            let vacant_before = work_queue.vacant.len();
             let mut wanted = context.wanted(service).peekable();
             while let Some((id, slot)) = slots.next_if(|(id, _)| id.service == *name) {
                 while let Some(index) = wanted.next_if(|index| *index < id.index) {
-                    vacant(index);
+                    work_queue.add_vacant(name, service, index);
                 }
                 let is_wanted = wanted.next_if(|index| *index == id.index).is_some();
                 if slot.placements.is_empty() {
                     if is_wanted {
-                        vacant(id.index);
+                        work_queue.add_vacant(name, service, id.index);
                     }
                 } else if !is_wanted || !is_at_rest(service, slot, &draining) {
                     work_queue.held.insert(id.clone());
                 }
             }
-            wanted.for_each(vacant);
+            for index in wanted {
+                work_queue.add_vacant(name, service, index);
+            }
+
+            // No plan can place the vacant slots of a service that waits for another service or for an eligible node.
             let required = service.spec.placement.require.as_slice();
-            let mut is_suited = || *suited.entry(required).or_insert_with(|| context.has_open_node(required));
-            let mut has_node = || is_suited() || context.state.drain_exemptions(name).next().is_some();
-            if work_queue.vacant.len() > before && (context.waits(service) || !has_node()) {
-                work_queue.vacant.truncate(before);
+            let mut has_node = || {
+                *has_open_node.entry(required).or_insert_with(|| context.has_open_node(required))
+                    || state.drain_exemptions(name).next().is_some()
+            };
+            if work_queue.vacant.len() > vacant_before && (context.waits(service) || !has_node()) {
+                work_queue.vacant.truncate(vacant_before);
             }
         }
+
         work_queue.held.extend(slots.map(|(orphan, _)| orphan.clone()));
         work_queue.vacant.sort_by_key(|(priority, _)| *priority);
         work_queue
+    }
+
+    fn add_vacant(&mut self, name: &ServiceName, service: &Service, index: u64) {
+        let slot = SlotId { service: name.clone(), index };
+        self.vacant.push((Reverse(service.spec.priority), slot));
+    }
+
+    pub(super) fn clear_vacant(&mut self) {
+        self.vacant.clear();
     }
 
     pub(super) fn retain_vacant(&mut self, stays: impl Fn(&SlotId) -> bool) {
@@ -74,10 +90,14 @@ impl WorkQueue {
 
     /// The held slots, and with `with_vacant` also the vacant ones, highest priority first.
     pub(super) fn by_importance(&self, context: &PlanContext<'_>, with_vacant: bool) -> Vec<SlotId> {
-        let priority =
-            |slot: &SlotId| context.state.services.get(&slot.service).map_or(0, |s| s.spec.priority);
-        let vacant = self.vacant.iter().filter(|_| with_vacant).map(|(priority, slot)| (*priority, slot));
+        let priority = |slot: &SlotId| {
+            context.state.services.get(&slot.service).map_or(0, |service| service.spec.priority)
+        };
+        let vacant = if with_vacant { self.vacant.as_slice() } else { &[] };
+        let vacant = vacant.iter().map(|(priority, slot)| (*priority, slot));
         let held = self.held.iter().map(|slot| (Reverse(priority(slot)), slot));
+
+        // A vacant slot that the plan has changed is in both lists.
         let mut all: Vec<_> = vacant.chain(held).collect();
         all.sort();
         all.dedup();

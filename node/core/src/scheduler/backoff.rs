@@ -24,10 +24,12 @@ pub(super) fn refused_until(failure: &Failure, spec: &ServiceSpec) -> Timestamp 
 
 /// The earliest retry of a slot that failed on every eligible node; `None` if it never failed.
 pub(super) fn retry_at(slot: &Slot, spec: &ServiceSpec, now: Timestamp) -> Option<Timestamp> {
-    let last = slot.failures.iter().map(|f| f.at).max()?;
-    let recent = slot.failures.iter().filter(|f| now.since(f.at) < REMEMBERED).count();
+    let last = slot.failures.iter().map(|failure| failure.at).max()?;
+    let recent = slot.failures.iter().filter(|failure| now.since(failure.at) < REMEMBERED).count();
     let doublings = u32::try_from(recent.saturating_sub(1)).unwrap_or(u32::MAX);
-    let longest = spec.restart.backoff_max.max(PAUSE_AT_LEAST).saturating_mul(PAUSE_FACTOR);
+
     let shortest = spec.restart.backoff_min.max(PAUSE_AT_LEAST);
-    Some(last.plus(Backoff::new(shortest, longest).doubled(doublings)))
+    let longest = spec.restart.backoff_max.max(PAUSE_AT_LEAST).saturating_mul(PAUSE_FACTOR);
+    let pause = Backoff::new(shortest, longest).doubled(doublings);
+    Some(last.plus(pause))
 }

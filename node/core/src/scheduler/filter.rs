@@ -59,7 +59,7 @@ impl PlacementQuery<'_> {
 
     /// The filters that apply to this instance.
     pub(super) fn filters(&self) -> Vec<Filter> {
-        OWN.iter().filter(|(matters, _)| matters(self)).map(|(_, filter)| *filter).collect()
+        OWN.iter().filter(|(applies, _)| applies(self)).map(|(_, filter)| *filter).collect()
     }
 
     /// Whether a node is eligible. Equivalent to having no refusals, but faster for many nodes.
@@ -88,57 +88,78 @@ fn session(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
 
 /// An instance that is restarted in place has to wait for the agent in any case.
 fn agent(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
-    let session = site.session.filter(|_| query.purpose != Purpose::Stay(site.node.id));
-    if session.is_some_and(|session| session.contact != Contact::Heard) {
+    let Some(session) = site.session else { return Vec::new() };
+    if query.purpose == Purpose::Stay(site.node.id) {
+        return Vec::new();
+    }
+    if session.contact != Contact::Heard {
         return vec![Refused::Overdue];
     }
-    let refused = |since, is_not_replicating| {
-        let gone = query.context.now.since(since);
-        if is_not_replicating { Refused::NotReplicating { time: gone } } else { Refused::NoAgent { gone } }
-    };
-    session.and_then(|s| Some(refused(s.agent_gone?, s.agent_not_replicating))).into_iter().collect()
+
+    let Some(since) = session.agent_gone else { return Vec::new() };
+    let gone = query.context.now.since(since);
+    if session.agent_not_replicating {
+        vec![Refused::NotReplicating { time: gone }]
+    } else {
+        vec![Refused::NoAgent { gone }]
+    }
 }
 
 fn operator(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     let mut refused = query.fit.operator(site);
     // A restart in place adds no instance to the node.
-    refused.retain(|why| *why != Refused::Cordoned || query.purpose != Purpose::Stay(site.node.id));
+    if query.purpose == Purpose::Stay(site.node.id) {
+        refused.retain(|why| *why != Refused::Cordoned);
+    }
     refused
 }
 
 fn in_place(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
-    let node = site.node;
-    if query.spec().mode == Mode::Everywhere && query.slot.index != node.id.0 {
+    let node = site.node.id;
+
+    // The index of an `everywhere` slot is the id of its node.
+    if query.spec().mode == Mode::Everywhere && query.slot.index != node.0 {
         let owner = query.context.state.node_name(NodeId(query.slot.index));
         return owner.map(Refused::OtherNode).into_iter().collect();
     }
-    if let Some(set) = query.context.state.replica_sets.get(&query.slot.service) {
-        match set.members.get(&query.slot.index).and_then(|member| member.node) {
-            Some(own) if own != node.id => {
-                return vec![
-                    query.context.state.node_name(own).map_or(Refused::ToBeLeft, Refused::OtherNode),
-                ];
-            }
-            None if query.spec().read_only_standbys.contains_key(&node.name) => {
-                return vec![Refused::ReadOnly];
-            }
-            None if set.member_on(node.id).is_some() => return vec![Refused::Siblings { most: 1 }],
-            Some(_) | None => {}
-        }
-        // The task of a removed member still uses the data directory.
-        let is_new = query.fit.entry.is_none_or(|entry| entry.placements.is_empty());
-        if is_new && site.host.instances_of(&query.slot.service, Counting::Near) > 0 {
-            return vec![Refused::Siblings { most: 1 }];
-        }
-    }
-    if let Some(refused) = query.spec().pinned.then(|| pinned(query, node.id)).flatten() {
+    if let Some(refused) = replica_member(query, site) {
         return vec![refused];
     }
-    if [Purpose::Leave(node.id), Purpose::Improve(node.id)].contains(&query.purpose) {
+    if query.spec().pinned
+        && let Some(refused) = pinned(query, node)
+    {
+        return vec![refused];
+    }
+
+    if query.purpose == Purpose::Leave(node) || query.purpose == Purpose::Improve(node) {
         return vec![Refused::ToBeLeft];
     }
-    let is_here = query.fit.entry.is_some_and(|e| e.placements.iter().any(|p| p.node == node.id));
-    if is_here && query.purpose != Purpose::Stay(node.id) { vec![Refused::Occupied] } else { Vec::new() }
+    let is_here =
+        query.fit.entry.is_some_and(|entry| entry.placements.iter().any(|placement| placement.node == node));
+    if is_here && query.purpose != Purpose::Stay(node) { vec![Refused::Occupied] } else { Vec::new() }
+}
+
+/// A member of a promotable service returns to its own node. A new one needs a node without another member.
+fn replica_member(query: &PlacementQuery<'_>, site: &Site<'_>) -> Option<Refused> {
+    let state = &query.context.state;
+    let node = site.node;
+    let set = state.replica_sets.get(&query.slot.service)?;
+
+    match set.members.get(&query.slot.index).and_then(|member| member.node) {
+        Some(own) if own != node.id => {
+            return Some(state.node_name(own).map_or(Refused::ToBeLeft, Refused::OtherNode));
+        }
+        None if query.spec().read_only_standbys.contains_key(&node.name) => return Some(Refused::ReadOnly),
+        None if set.member_on(node.id).is_some() => return Some(Refused::Siblings { most: 1 }),
+        Some(_) | None => {}
+    }
+
+    // The task of a removed member still uses the data directory.
+    let is_new = query.fit.entry.is_none_or(|entry| entry.placements.is_empty());
+    if is_new && site.host.instances_of(&query.slot.service, Counting::Near) > 0 {
+        return Some(Refused::Siblings { most: 1 });
+    }
+    None
 }
 
 fn pinned(query: &PlacementQuery<'_>, node: NodeId) -> Option<Refused> {
@@ -152,17 +173,25 @@ fn pinned(query: &PlacementQuery<'_>, node: NodeId) -> Option<Refused> {
 
 fn held(query: &PlacementQuery<'_>, _: &Site<'_>) -> Vec<Refused> {
     let state = &query.context.state;
-    let hold = state.fencing.holds.get(query.slot).map(|hold| Refused::FenceHold(state.name_of(hold.node)));
-    hold.into_iter().chain(state.is_held().then_some(Refused::RestoreHold)).collect()
+    let mut refused = Vec::new();
+    if let Some(hold) = state.fencing.holds.get(query.slot) {
+        refused.push(Refused::FenceHold(state.name_of(hold.node)));
+    }
+    if state.is_held() {
+        refused.push(Refused::RestoreHold);
+    }
+    refused
 }
 
 /// An instance may stay where a device became untested, but it cannot be started anywhere without its watchdog.
 fn fenceable(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
-    let stays = query.purpose == Purpose::Stay(site.node.id);
-    let fence = query.spec().fence.filter(|fence| !stays || *fence == Fence::Watchdog);
-    let missing =
-        fence.filter(|fence| site.session.is_some() && !query.context.state.can_fence(site.node.id, *fence));
-    missing.map(Refused::NoFence).into_iter().collect()
+    let Some(fence) = query.spec().fence else { return Vec::new() };
+    if query.purpose == Purpose::Stay(site.node.id) && fence != Fence::Watchdog {
+        return Vec::new();
+    }
+
+    let is_missing = site.session.is_some() && !query.context.state.can_fence(site.node.id, fence);
+    if is_missing { vec![Refused::NoFence(fence)] } else { Vec::new() }
 }
 
 fn data(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
@@ -177,14 +206,19 @@ fn volumes(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
 /// The first service of a group to be placed determines the node, so it goes only where the others have their volumes.
 fn volumes_of_partners(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     let state = &query.context.state;
-    let partners = query.fit.partners.iter().filter_map(|name| state.services.get(name));
-    let refused = partners.filter(|it| it.wanted && !it.spec.volumes.is_empty()).filter_map(|partner| {
-        let mut objection = state.volume_objection(&partner.spec, site.node)?;
-        objection.why =
-            format!("cannot take {}, which belongs with it: it {}", partner.spec.name, objection.why);
-        Some(Refused::Volume(objection))
-    });
-    refused.collect()
+    let mut refused = Vec::new();
+
+    for partner in query.fit.partners.iter().filter_map(|name| state.services.get(name)) {
+        if partner.wanted
+            && !partner.spec.volumes.is_empty()
+            && let Some(mut objection) = state.volume_objection(&partner.spec, site.node)
+        {
+            objection.why =
+                format!("cannot take {}, which belongs with it: it {}", partner.spec.name, objection.why);
+            refused.push(Refused::Volume(objection));
+        }
+    }
+    refused
 }
 
 fn after(query: &PlacementQuery<'_>, _: &Site<'_>) -> Vec<Refused> {
@@ -194,11 +228,13 @@ fn after(query: &PlacementQuery<'_>, _: &Site<'_>) -> Vec<Refused> {
 fn kept(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     let node = site.node;
     let current = query.fit.entry.and_then(Slot::current);
-    let runs_here = current.is_some_and(|p| p.node == node.id && matches!(p.phase, Phase::Active));
+    let runs_here =
+        current.is_some_and(|placement| placement.node == node.id && placement.phase == Phase::Active);
     // A restart in place needs no additional resources.
     if runs_here && query.purpose == Purpose::Stay(node.id) {
         return Vec::new();
     }
+
     let kept = query.context.kept_from(node.id, query.spec());
     kept.cloned().map(Refused::Kept).into_iter().collect()
 }
@@ -210,6 +246,7 @@ fn paths(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
     if !missing.is_empty() || site.session.is_none_or(|session| session.has_probed_for(service)) {
         return missing;
     }
+
     // An image has to be pulled first. A path most likely exists, so only a new service waits for the report.
     let waits = version.spec.containers().next().is_some() || query.awaits_reports();
     if waits { vec![Refused::NotChecked] } else { Vec::new() }
@@ -227,23 +264,27 @@ pub(super) fn missing_paths<'a>(
     let has_own_vip =
         || version.spec.tasks.iter().any(|task| !task.only_primary && matches!(task.driver, Driver::Vip(_)));
     let ignores_vips = is_read_only && !has_own_vip();
+
     let missing = site.session.into_iter().flat_map(move |session| session.lacks_for(service, version));
     missing.filter(move |path| !(ignores_vips && matches!(path, HostPath::Vip(_))))
 }
 
 fn probes(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
-    query.failed_probes.get(&site.node.id).filter(|_| query.is_planned).cloned().into_iter().collect()
+    if !query.is_planned {
+        return Vec::new();
+    }
+    query.failed_probes.get(&site.node.id).cloned().into_iter().collect()
 }
 
 fn failures(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
-    let Some(failure) =
-        query.fit.entry.and_then(|e| e.failures.iter().rev().find(|f| f.node == site.node.id))
-    else {
+    let Some(entry) = query.fit.entry else { return Vec::new() };
+    let Some(latest) = entry.failures.iter().rfind(|failure| failure.node == site.node.id) else {
         return Vec::new();
     };
-    if query.context.now >= refused_until(failure, query.spec()) {
+    if query.context.now >= refused_until(latest, query.spec()) {
         return Vec::new();
     }
-    let ago = query.context.now.since(failure.at);
-    vec![Refused::Failed { ago, message: failure.message.clone() }]
+
+    let ago = query.context.now.since(latest.at);
+    vec![Refused::Failed { ago, message: latest.message.clone() }]
 }

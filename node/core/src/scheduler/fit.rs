@@ -69,19 +69,24 @@ impl<'a> Fit<'a> {
         left: Option<NodeId>,
     ) -> Self {
         let name = &service.spec.name;
-        let alone = service.spec.placement.with.is_empty();
-        let partners = if alone { BTreeSet::new() } else { group::partners(state, name) };
+        let is_alone = service.spec.placement.with.is_empty();
+        let partners = if is_alone { BTreeSet::new() } else { group::partners(state, name) };
         let led_to = group::leading_homes(state, &partners, left);
         let enemies = occupancy.apart(name).collect();
+
         let mut guarded = BTreeSet::new();
         if !state.secrets.is_empty() {
-            let affected = partners.iter().filter_map(|name| state.services.get(name)).chain([service]);
-            let is_guarded = |s: &&Arc<Service>| {
-                state.guards_secrets(&s.spec)
-                    || s.fallback().is_some_and(|old| state.guards_secrets(old.spec))
-            };
-            guarded.extend(affected.filter(is_guarded).map(|s| s.spec.name.clone()));
+            let declared_partners = partners.iter().filter_map(|name| state.services.get(name));
+            for member in declared_partners.chain([service]) {
+                // A new placement may run the previous version.
+                let is_guarded = state.guards_secrets(&member.spec)
+                    || member.fallback().is_some_and(|previous| state.guards_secrets(previous.spec));
+                if is_guarded {
+                    guarded.insert(member.spec.name.clone());
+                }
+            }
         }
+
         Self { state, service, entry, enemies, partners, guarded, led_to }
     }
 
@@ -95,23 +100,27 @@ impl<'a> Fit<'a> {
     pub(super) fn violated_constraint(&self, site: &Site<'_>) -> Option<Refused> {
         // This runs for every instance in every plan, so constraints that the spec does not use are skipped.
         let spec = self.spec();
-        let first = |matters: bool, filter: Filter| {
-            if matters { filter(self, site).into_iter().next() } else { None }
-        };
-        first(!self.suits(site), |fit, site| fit.requirements(site))
-            .or_else(|| first(true, |fit, site| fit.enforcement(site)))
-            .or_else(|| first(!self.enemies.is_empty(), |fit, site| fit.keeps_apart(site, Host::is_home_of)))
-            .or_else(|| first(!spec.placement.with.is_empty(), |fit, site| fit.with(site)))
-            .or_else(|| first(true, |fit, site| fit.siblings(site, Counting::AtHome)))
-            .or_else(|| first(!spec.ports.is_empty(), |fit, site| fit.ports(site, Counting::AtHome)))
-            .or_else(|| first(true, |fit, site| fit.crowding(site)))
-            .or_else(|| first(!spec.volumes.is_empty(), |fit, site| fit.stale_copy(site)))
+        let check = |filter: Filter| filter(self, site).into_iter().next();
+        let check_if = |applies: bool, filter: Filter| if applies { check(filter) } else { None };
+
+        check_if(!self.suits(site), |fit, site| fit.requirements(site))
+            .or_else(|| check(|fit, site| fit.enforcement(site)))
+            .or_else(|| {
+                check_if(!self.enemies.is_empty(), |fit, site| fit.keeps_apart(site, Host::is_home_of))
+            })
+            .or_else(|| check_if(!spec.placement.with.is_empty(), |fit, site| fit.with(site)))
+            .or_else(|| check(|fit, site| fit.siblings(site, Counting::AtHome)))
+            .or_else(|| check_if(!spec.ports.is_empty(), |fit, site| fit.ports(site, Counting::AtHome)))
+            .or_else(|| check(|fit, site| fit.crowding(site)))
+            .or_else(|| check_if(!spec.volumes.is_empty(), |fit, site| fit.stale_copy(site)))
     }
 
     /// A primary whose disk has failed works through its peer, and moves there.
     fn stale_copy(&self, site: &Site<'_>) -> Vec<Refused> {
-        let is_stale = !self.state.has_current_copy(self.service, site.node.id);
-        let objection = is_stale.then(|| self.state.volume_objection(self.spec(), site.node)).flatten();
+        if self.state.has_current_copy(self.service, site.node.id) {
+            return Vec::new();
+        }
+        let objection = self.state.volume_objection(self.spec(), site.node);
         objection.map(Refused::Volume).into_iter().collect()
     }
 
@@ -128,29 +137,34 @@ impl<'a> Fit<'a> {
     }
 
     pub(super) fn operator(&self, site: &Site<'_>) -> Vec<Refused> {
-        if !site.node.maintenance && site.node.drain.is_none() && !site.node.cordoned {
-            return Vec::new();
+        let node = site.node;
+        let mut refused = Vec::new();
+        if node.maintenance {
+            refused.push(Refused::Maintenance);
         }
-        let is_drained = site.node.drain.is_some();
-        let preferences = [
-            (site.node.maintenance, Refused::Maintenance),
-            (
-                is_drained && !self.state.is_exempt_from_drain(&self.spec().name, site.node.id),
-                Refused::Draining,
-            ),
-            (site.node.cordoned && !self.has_data_on(site.node.id), Refused::Cordoned),
-        ];
-        preferences.into_iter().filter_map(|(refuses, why)| refuses.then_some(why)).collect()
+        if node.drain.is_some() && !self.state.is_exempt_from_drain(&self.spec().name, node.id) {
+            refused.push(Refused::Draining);
+        }
+        if node.cordoned && !self.has_data_on(node.id) {
+            refused.push(Refused::Cordoned);
+        }
+        refused
     }
 
     /// A database that returns to its data is not a new placement on a cordoned node, and can run nowhere else. Neither is a
     /// backup or a restore of that data.
     fn has_data_on(&self, node: NodeId) -> bool {
         let name = &self.spec().name;
-        let served = self.state.data_backups.jobs.get(name);
-        self.state.replica_sets.get(name).is_some_and(|set| set.member_on(node).is_some())
-            || self.state.members(name).any(|(_, own)| own.id == node)
-            || served.is_some_and(|(service, _)| self.state.data_hosts(service).1.contains(&node))
+        let is_member_node =
+            self.state.replica_sets.get(name).is_some_and(|set| set.member_on(node).is_some())
+                || self.state.members(name).any(|(_, own)| own.id == node);
+        if is_member_node {
+            return true;
+        }
+
+        let Some((served, _)) = self.state.data_backups.jobs.get(name) else { return false };
+        let (_, nodes_with_copy) = self.state.data_hosts(served);
+        nodes_with_copy.contains(&node)
     }
 
     /// Whether a node meets the spec's requirements.
@@ -165,19 +179,24 @@ impl<'a> Fit<'a> {
     }
 
     pub(super) fn requirements(&self, site: &Site<'_>) -> Vec<Refused> {
-        let broken = self.spec().placement.require.iter().filter(|required| !self.is_met(site, required));
-        broken
-            .map(|r| {
-                if r.holds(site.node.name.as_str(), site.labels()) {
-                    Refused::OwnWord { required: r.to_string() }
-                } else {
-                    Refused::Requirement {
-                        required: r.to_string(),
-                        value: r.value(site.node.name.as_str(), site.labels()).map(str::to_owned),
-                    }
-                }
-            })
-            .collect()
+        let name = site.node.name.as_str();
+        let mut refused = Vec::new();
+
+        for requirement in &self.spec().placement.require {
+            if self.is_met(site, requirement) {
+                continue;
+            }
+
+            let required = requirement.to_string();
+            // If it holds with all labels, it depends on one that the node has assigned to itself.
+            if requirement.holds(name, site.labels()) {
+                refused.push(Refused::OwnWord { required });
+            } else {
+                let value = requirement.value(name, site.labels()).map(str::to_owned);
+                refused.push(Refused::Requirement { required, value });
+            }
+        }
+        refused
     }
 
     pub(super) fn enforcement(&self, site: &Site<'_>) -> Vec<Refused> {
@@ -208,23 +227,29 @@ impl<'a> Fit<'a> {
 
     /// Rejects nodes whose labels rule out another service of the group, which could never follow.
     pub(super) fn partners(&self, site: &Site<'_>) -> Vec<Refused> {
-        let refused = |partner: &Arc<Service>| {
-            let mut required = partner.spec.placement.require.iter();
-            let broken = required
-                .find(|r| !satisfies(site.node, site.labels(), self.is_guarded(&partner.spec.name), r))?;
-            Some(Refused::Partner { service: partner.spec.name.clone(), required: broken.to_string() })
-        };
-        let declared = self.partners.iter().filter_map(|name| self.state.services.get(name));
-        declared.filter(|service| service.wanted).filter_map(refused).collect()
+        let mut refused = Vec::new();
+
+        for partner in self.partners.iter().filter_map(|name| self.state.services.get(name)) {
+            if !partner.wanted {
+                continue;
+            }
+            let name = &partner.spec.name;
+            let is_broken = |required: &&Requirement| {
+                !satisfies(site.node, site.labels(), self.is_guarded(name), required)
+            };
+            if let Some(broken) = partner.spec.placement.require.iter().find(is_broken) {
+                refused.push(Refused::Partner { service: name.clone(), required: broken.to_string() });
+            }
+        }
+        refused
     }
 
     /// Whether this instance is itself included in the node's counts.
     fn is_counted(&self, node: NodeId, counting: Counting) -> bool {
+        let Some(slot) = self.entry else { return false };
         match counting {
-            Counting::Near => self.entry.is_some_and(|slot| is_carried_by(slot, node)),
-            Counting::AtHome => {
-                self.entry.is_some_and(|slot| slot.placements.iter().any(|p| home(p) == Some(node)))
-            }
+            Counting::Near => is_carried_by(slot, node),
+            Counting::AtHome => slot.placements.iter().any(|placement| home(placement) == Some(node)),
         }
     }
 
@@ -249,7 +274,7 @@ impl<'a> Fit<'a> {
     }
 
     pub(super) fn room(&self, site: &Site<'_>) -> Vec<Refused> {
-        let is_counted = self.entry.is_some_and(|slot| is_carried_by(slot, site.node.id));
+        let is_counted = self.is_counted(site.node.id, Counting::Near);
         self.lacks(site.node, site.host.carried, is_counted)
     }
 
@@ -261,24 +286,21 @@ impl<'a> Fit<'a> {
 
     /// The resources that are insufficient, given the load `used`. The instance's own share is excluded.
     fn lacks(&self, node: &Node, used: Load, is_counted: bool) -> Vec<Refused> {
-        let needs = self.spec().resources;
-        let has = node.capacity();
-        let check = |resource, needs: u32, has: u32, used: u64| {
+        let mut refused = Vec::new();
+        let mut check = |resource, needs: u32, capacity: u32, used: u64| {
             let needs = u64::from(needs);
             let own = if is_counted { needs } else { 0 };
-            let free = u64::from(has).saturating_sub(used.saturating_sub(own));
+            let free = u64::from(capacity).saturating_sub(used.saturating_sub(own));
             // A capacity of 0 means unknown, and imposes no limit.
-            (has > 0 && needs > free).then_some((resource, needs, free))
+            if capacity > 0 && needs > free {
+                refused.push(Refused::Room { resource, needs, free });
+            }
         };
-        let cpu = check(Resource::Cpu, needs.cpu_millis, has.cpu_millis, used.cpu_millis);
-        let memory = check(Resource::Memory, needs.memory_mib, has.memory_mib, used.memory_mib);
-        match (cpu, memory) {
-            (None, None) => Vec::new(),
-            (cpu, memory) => cpu
-                .into_iter()
-                .chain(memory)
-                .map(|(resource, needs, free)| Refused::Room { resource, needs, free })
-                .collect(),
-        }
+
+        let needs = self.spec().resources;
+        let capacity = node.capacity();
+        check(Resource::Cpu, needs.cpu_millis, capacity.cpu_millis, used.cpu_millis);
+        check(Resource::Memory, needs.memory_mib, capacity.memory_mib, used.memory_mib);
+        refused
     }
 }

@@ -16,6 +16,8 @@ pub(super) fn partners(state: &State, service: &ServiceName) -> BTreeSet<Service
     if named(service).iter().all(|next| named(next).is_empty()) {
         return BTreeSet::new();
     }
+
+    // Find the services that are reachable through `with`, and record the reverse of each link.
     let mut named_by: BTreeMap<&ServiceName, Vec<&ServiceName>> = BTreeMap::new();
     let mut seen = BTreeSet::from([service]);
     let mut open = vec![service];
@@ -28,6 +30,7 @@ pub(super) fn partners(state: &State, service: &ServiceName) -> BTreeSet<Service
             }
         }
     }
+
     // Of the reachable services, keep those from which this one is reachable.
     let mut group = BTreeSet::new();
     let mut open = vec![service];
@@ -69,7 +72,11 @@ pub(crate) fn named_by<'a>(state: &'a State, service: &'a ServiceName) -> BTreeS
     while let Some(name) = open.pop() {
         let Some(declared) = state.services.get(name) else { continue };
         let placement = &declared.spec.placement;
-        open.extend(placement.with.iter().chain(&placement.after).filter(|next| seen.insert(next)));
+        for next in placement.with.iter().chain(&placement.after) {
+            if seen.insert(next) {
+                open.push(next);
+            }
+        }
     }
     seen
 }
@@ -83,8 +90,10 @@ pub(super) fn leading_homes(
 ) -> Option<BTreeSet<NodeId>> {
     let elsewhere =
         |name| homes(state, name).filter(|node| Some(*node) != left).collect::<BTreeSet<NodeId>>();
-    let all = group.iter().map(elsewhere).filter(|homes| !homes.is_empty());
-    all.reduce(|led_to, homes| {
+    let placed = group.iter().map(elsewhere).filter(|homes| !homes.is_empty());
+
+    // Each further member narrows the choice, unless it shares no node with the earlier ones.
+    placed.reduce(|led_to, homes| {
         let both: BTreeSet<NodeId> = led_to.intersection(&homes).copied().collect();
         if both.is_empty() { led_to } else { both }
     })

@@ -15,14 +15,24 @@ pub(crate) fn host_objection(state: &State, service: &ServiceName, node: &Node) 
     let occupancy = Occupancy::empty(node);
     let fit = Fit::of(state, &occupancy, service, None, None);
     let site = occupancy.site(state, node)?;
-    let fence = service.spec.fence.filter(|fence| !state.can_fence(node.id, *fence)).map(Refused::NoFence);
-    let paths = missing_paths(&site, service, service.current()).cloned().map(Refused::Missing);
+
+    for filter in [Fit::role, Fit::operator, Fit::requirements, Fit::enforcement, Fit::partners, Fit::room] {
+        if let Some(refused) = filter(&fit, &site).into_iter().next() {
+            return Some(refused);
+        }
+    }
+
+    if let Some(fence) = service.spec.fence
+        && !state.can_fence(node.id, fence)
+    {
+        return Some(Refused::NoFence(fence));
+    }
+
+    let mut missing = missing_paths(&site, service, service.current()).cloned().map(Refused::Missing);
+    if let Some(refused) = missing.find(|refused| !refused.is_pending()) {
+        return Some(refused);
+    }
+
     let is_unchecked = site.session.is_some_and(|session| !session.has_probed_for(service));
-    [Fit::role, Fit::operator, Fit::requirements, Fit::enforcement, Fit::partners, Fit::room]
-        .iter()
-        .flat_map(|filter| filter(&fit, &site))
-        .chain(fence)
-        .chain(paths.filter(|refused| !refused.is_pending()))
-        .chain(is_unchecked.then_some(Refused::NotChecked))
-        .next()
+    is_unchecked.then_some(Refused::NotChecked)
 }

@@ -30,15 +30,22 @@ impl fmt::Display for Misplaced {
 #[must_use]
 pub fn misplaced(state: &State) -> Vec<Misplaced> {
     let occupancy = Occupancy::of(state, state.nodes.values(), |_| true);
-    let judged = state.slots_with_services().filter_map(|(service, id, slot)| {
-        let placement = slot.current().filter(|p| matches!(p.phase, Phase::Active))?;
-        let node = state
-            .nodes
-            .get(&placement.node)
-            .filter(|_| state.wants(id) && state.job(&id.service).is_none())?;
-        let fit = Fit::of(state, &occupancy, service?, Some(slot), None);
-        let why = fit.violated_constraint(&occupancy.site(state, node)?)?;
-        Some(Misplaced { slot: id.clone(), node: node.name.clone(), why })
-    });
-    judged.collect()
+    let mut found = Vec::new();
+
+    for (service, id, slot) in state.slots_with_services() {
+        let Some(service) = service else { continue };
+        let Some(placement) = slot.current() else { continue };
+        // The run of a job is never moved.
+        if placement.phase != Phase::Active || !state.wants(id) || state.job(&id.service).is_some() {
+            continue;
+        }
+
+        let Some(node) = state.nodes.get(&placement.node) else { continue };
+        let Some(site) = occupancy.site(state, node) else { continue };
+        let fit = Fit::of(state, &occupancy, service, Some(slot), None);
+        if let Some(why) = fit.violated_constraint(&site) {
+            found.push(Misplaced { slot: id.clone(), node: node.name.clone(), why });
+        }
+    }
+    found
 }

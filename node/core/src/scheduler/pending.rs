@@ -54,6 +54,7 @@ impl PlacementQuery<'_> {
         if !may_wait || self.version.spec.needs().next().is_none() {
             return None;
         }
+
         let is_pending = |site: &Site<'_>| {
             let mut refusals = self.refusals(site).peekable();
             refusals.peek().is_some() && refusals.all(|refusal| refusal.is_pending())
@@ -70,9 +71,11 @@ impl PlacementQuery<'_> {
 
 /// Refuses a node in favour of a pending one: any node while the service is new, and later a node with more of its instances.
 pub(super) fn filter(query: &PlacementQuery<'_>, site: &Site<'_>) -> Vec<Refused> {
-    let pending = query.pending.as_ref().filter(|pending| {
-        pending.node != site.node.name
-            && (query.awaits_reports() || query.siblings_on(site) > pending.siblings)
-    });
-    pending.map(|pending| Refused::Awaits(pending.node.clone())).into_iter().collect()
+    let Some(pending) = &query.pending else { return Vec::new() };
+    if pending.node == site.node.name {
+        return Vec::new();
+    }
+
+    let waits = query.awaits_reports() || query.siblings_on(site) > pending.siblings;
+    if waits { vec![Refused::Awaits(pending.node.clone())] } else { Vec::new() }
 }

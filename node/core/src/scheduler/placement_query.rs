@@ -10,7 +10,7 @@ use super::pending::Pending;
 use super::plan_context::PlanContext;
 use super::probes::{failed_follower, failed_probe, followers, is_working};
 use super::refused::Refused;
-use super::score::{Factor, Part, Preferences};
+use super::score::{Factor, Preferences};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::Target;
 use crate::spec::{Mode, ServiceSpec};
@@ -80,37 +80,27 @@ impl<'a> PlacementQuery<'a> {
         let fit = Fit::new(&context.state, &context.occupancy, slot, left)?;
         let placement = &fit.spec().placement;
         let missing = placement.after.iter().filter(|name| !context.is_running(name)).cloned().collect();
-        let is_replicated = matches!(fit.spec().mode, Mode::Replicated { .. } | Mode::Promotable(_));
-        let siblings = match is_replicated {
-            true if fit.spec().pinned => other_members(context, slot),
-            true => context.siblings(slot),
-            false => Vec::new(),
-        };
-        let label = placement.spread.as_ref().filter(|_| is_replicated);
-        let spread = label.map(|label| Spread::of(context, label, &siblings));
         let preferences = Preferences::of(context, &placement.prefer);
         let version = context.state.fallback_for(fit.service, slot).unwrap_or(fit.service.current());
+
+        let mut siblings = Vec::new();
+        let mut spread = None;
+        if matches!(fit.spec().mode, Mode::Replicated { .. } | Mode::Promotable(_)) {
+            siblings = if fit.spec().pinned { other_members(context, slot) } else { context.siblings(slot) };
+            spread = placement.spread.as_ref().map(|label| Spread::of(context, label, &siblings));
+        }
+
         let from = match purpose {
             Purpose::Leave(node) | Purpose::Improve(node) => Some(node),
             Purpose::Place | Purpose::Stay(_) => None,
         };
-        let following = if from.is_some() { followers(context, &fit) } else { Vec::new() };
-        let failed = |node: &NodeId| {
-            let own = failed_probe(&context.state, fit.spec(), from, *node);
-            Some((*node, own.or_else(|| failed_follower(&context.state, &following, *node))?))
-        };
-        let failed_probes: BTreeMap<NodeId, Refused> = if !context.state.ingress.settings.require.is_empty()
-            && context.state.is_site_address(fit.spec())
-        {
-            // A node without an ingress reports no failure.
-            context.state.nodes.keys().filter_map(failed).collect()
-        } else {
-            context.failing.iter().filter_map(failed).collect()
-        };
-        let current =
-            fit.entry.and_then(Slot::current).filter(|_| from.is_some() && !failed_probes.is_empty());
-        let is_planned = current.is_some_and(|placement| is_working(&context.state, fit.service, placement));
-        let query = Self {
+        let failed_probes = failed_probes(context, &fit, from);
+        let is_working = |current| is_working(&context.state, fit.service, current);
+        let is_planned = from.is_some()
+            && !failed_probes.is_empty()
+            && fit.entry.and_then(Slot::current).is_some_and(is_working);
+
+        let mut query = Self {
             context,
             slot,
             purpose,
@@ -124,7 +114,9 @@ impl<'a> PlacementQuery<'a> {
             failed_probes,
             is_planned,
         };
-        Some(Self { pending: query.find_pending(), ..query })
+        // The search for a pending node runs the other filters, so it needs the query.
+        query.pending = query.find_pending();
+        Some(query)
     }
 
     pub(super) fn spec(&self) -> &ServiceSpec {
@@ -133,17 +125,26 @@ impl<'a> PlacementQuery<'a> {
 
     /// The candidate nodes.
     pub(super) fn sites(&self) -> impl Iterator<Item = Site<'_>> {
-        let own = (self.spec().mode == Mode::Everywhere)
-            .then_some(NodeId(self.slot.index))
-            .or(self.node_with_data());
-        self.context.sites(own.map_or_else(|| self.context.everywhere(), |node| self.context.place_of(node)))
+        let own_node = if self.spec().mode == Mode::Everywhere {
+            Some(NodeId(self.slot.index))
+        } else {
+            self.node_with_data()
+        };
+        let places = match own_node {
+            Some(node) => self.context.place_of(node),
+            None => self.context.everywhere(),
+        };
+        self.context.sites(places)
     }
 
     /// The node to which an instance is bound, unless an operator moves it.
     fn node_with_data(&self) -> Option<NodeId> {
         let is_moved =
             self.spec().pinned && self.fit.entry.is_some_and(|entry| entry.requested_node.is_some());
-        self.context.state.node_with_data(self.slot).filter(|_| !is_moved)
+        if is_moved {
+            return None;
+        }
+        self.context.state.node_with_data(self.slot)
     }
 
     /// The best node, if any is eligible.
@@ -157,37 +158,50 @@ impl<'a> PlacementQuery<'a> {
         if !self.missing.is_empty() {
             return None;
         }
+
+        let filters = self.filters();
         let mut eligible = 0;
         let mut best = None;
-        let filters = self.filters();
-        for site in
-            self.sites().filter(|site| is_considered(site.node.id) && self.is_taken_by(site, &filters))
-        {
+        let mut best_score = i64::MIN;
+        for site in self.sites() {
+            if !is_considered(site.node.id) || !self.is_taken_by(&site, &filters) {
+                continue;
+            }
             eligible += 1;
             // Nodes are sorted by id, and the first one wins a tie.
-            let most = best.map_or(i64::MIN, |(_, most)| most);
-            best = self.score_above(&site, most).map(|score| (site, score)).or(best);
+            if let Some(score) = self.score_above(&site, best_score) {
+                best = Some(site);
+                best_score = score;
+            }
         }
-        let Some((site, _)) = best else { return self.stay_anyway().or_else(|| self.choose_again()) };
-        let node = site.node;
-        let why = if self.fit.entry.is_some_and(|e| e.requested_node == Some(node.id)) {
+
+        match best {
+            Some(site) => Some(Choice { target: target(site.node), why: self.why_chosen(&site, eligible) }),
+            None => self.stay_anyway().or_else(|| self.choose_again()),
+        }
+    }
+
+    /// The reason for choosing the best of `eligible` nodes.
+    fn why_chosen(&self, site: &Site<'_>, eligible: usize) -> String {
+        let node = site.node.id;
+        if self.fit.entry.is_some_and(|entry| entry.requested_node == Some(node)) {
             "an operator asked for it".to_owned()
-        } else if self.purpose == Purpose::Stay(node.id) {
+        } else if self.purpose == Purpose::Stay(node) {
             "in place".to_owned()
-        } else if self.context.state.node_with_data(self.slot) == Some(node.id) {
+        } else if self.context.state.node_with_data(self.slot) == Some(node) {
             "its data is on this node".to_owned()
         } else if eligible == 1 {
             "the only eligible node".to_owned()
         } else {
-            format!("best of {eligible} eligible nodes{}", self.advantage(&site))
-        };
-        Some(Choice { target: target(node), why })
+            format!("best of {eligible} eligible nodes{}", self.advantage(site))
+        }
     }
 
     /// Restarts an instance in place if it violates a constraint but no other node can take it. This makes nothing worse.
     fn stay_anyway(&self) -> Option<Choice> {
         let Purpose::Stay(here) = self.purpose else { return None };
         let site = self.context.site(here)?;
+
         let is_preexisting = |why: Refused| {
             use Refused::{Apart, Partner, Port, Requirement, Room, Siblings, With};
             matches!(
@@ -201,33 +215,41 @@ impl<'a> PlacementQuery<'a> {
                     | Room { .. }
             )
         };
-        let stays = self.refusals(&site).all(is_preexisting);
-        stays.then(|| Choice {
-            target: target(site.node),
-            why: "in place: no other node can take it".to_owned(),
-        })
+        if !self.refusals(&site).all(is_preexisting) {
+            return None;
+        }
+
+        let why = "in place: no other node can take it".to_owned();
+        Some(Choice { target: target(site.node), why })
     }
 
     /// If the instance failed on every eligible node, chooses the node with the oldest failure, after a backoff.
     fn choose_again(&self) -> Option<Choice> {
-        let entry = self.fit.entry.filter(|_| self.purpose == Purpose::Place)?;
-        if self.context.now < backoff::retry_at(entry, self.spec(), self.context.now)? {
+        if self.purpose != Purpose::Place {
             return None;
         }
-        let failed_only = |site: &Site<'_>| self.refusals(site).all(|r| matches!(r, Refused::Failed { .. }));
-        let last_failure =
-            |site: &Site<'_>| entry.failures.iter().rev().find(|f| f.node == site.node.id).map(|f| f.at);
-        let node = self.sites().filter(failed_only).min_by_key(last_failure)?.node;
+        let entry = self.fit.entry?;
+        let retry_at = backoff::retry_at(entry, self.spec(), self.context.now)?;
+        if self.context.now < retry_at {
+            return None;
+        }
+
+        let has_only_failed =
+            |site: &Site<'_>| self.refusals(site).all(|why| matches!(why, Refused::Failed { .. }));
+        let last_failure = |site: &Site<'_>| {
+            entry.failures.iter().rfind(|failure| failure.node == site.node.id).map(|failure| failure.at)
+        };
+        let site = self.sites().filter(has_only_failed).min_by_key(last_failure)?;
+
         let why = "retrying after a backoff: it failed on every eligible node".to_owned();
-        Some(Choice { target: target(node), why })
+        Some(Choice { target: target(site.node), why })
     }
 
     /// Describes the largest positive component of a node's score.
     fn advantage(&self, site: &Site<'_>) -> String {
         let parts = self.parts(site);
-        let is_positive = |p: &&(Part, i64)| p.1 > 0;
-        let best = parts.iter().filter(is_positive).max_by_key(|p| p.1);
-        best.map(|(part, _)| format!(": {part}")).unwrap_or_default()
+        let largest = parts.iter().filter(|(_, points)| *points > 0).max_by_key(|(_, points)| *points);
+        largest.map(|(part, _)| format!(": {part}")).unwrap_or_default()
     }
 
     /// Every node with all its refusals and its score.
@@ -239,6 +261,7 @@ impl<'a> PlacementQuery<'a> {
                 // Waiting for another node is reported only if there is no other refusal.
                 refusals.retain(|refusal| !matches!(refusal, Refused::Awaits(_)));
             }
+
             Candidate {
                 node: site.node.id,
                 refusals,
@@ -263,6 +286,28 @@ pub struct Candidate {
     pub parts: Vec<(String, i64)>,
     /// The same components, with reasons that can be read without their points.
     pub factors: Vec<Factor>,
+}
+
+/// The nodes on which a probe predicts a failure of the instance, or of a service that would follow its move from `from`.
+fn failed_probes(
+    context: &PlanContext<'_>,
+    fit: &Fit<'_>,
+    from: Option<NodeId>,
+) -> BTreeMap<NodeId, Refused> {
+    let state = &context.state;
+    let following = if from.is_some() { followers(context, fit) } else { Vec::new() };
+    let failure_on = |&node: &NodeId| {
+        let refused = failed_probe(state, fit.spec(), from, node)
+            .or_else(|| failed_follower(state, &following, node))?;
+        Some((node, refused))
+    };
+
+    if !state.ingress.settings.require.is_empty() && state.is_site_address(fit.spec()) {
+        // A node without an ingress reports no failure, so all nodes are examined.
+        state.nodes.keys().filter_map(failure_on).collect()
+    } else {
+        context.failing.iter().filter_map(failure_on).collect()
+    }
 }
 
 /// How many other instances of a pinned service belong to each node. Those that do not run count too, because they return.

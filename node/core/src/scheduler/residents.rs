@@ -20,10 +20,13 @@ struct Counted {
 impl Residents {
     /// The number of other instances of a slot's service on each node, by node index.
     pub(super) fn besides(&self, state: &State, occupancy: &Occupancy, slot: &SlotId) -> Vec<u32> {
-        let mut counted = self.0.borrow_mut();
-        let known = counted.take().filter(|known| known.service == slot.service);
-        let known = counted.insert(known.unwrap_or_else(|| Counted::of(state, occupancy, &slot.service)));
-        let mut besides = known.on.clone();
+        let mut cache = self.0.borrow_mut();
+        let counted = match &mut *cache {
+            Some(counted) if counted.service == slot.service => counted,
+            stale => stale.insert(Counted::of(state, occupancy, &slot.service)),
+        };
+
+        let mut besides = counted.on.clone();
         let own = state.slots.get(slot).and_then(|entry| place(occupancy, entry));
         if let Some(here) = own.and_then(|at| besides.get_mut(at)) {
             *here = here.saturating_sub(1);
@@ -43,7 +46,9 @@ impl Residents {
 impl Counted {
     fn of(state: &State, occupancy: &Occupancy, service: &ServiceName) -> Self {
         let mut counted = Self { service: service.clone(), on: vec![0; occupancy.len()] };
-        state.slots_of(service).for_each(|(_, entry)| counted.count(place(occupancy, entry), true));
+        for (_, entry) in state.slots_of(service) {
+            counted.count(place(occupancy, entry), true);
+        }
         counted
     }
 

@@ -74,12 +74,8 @@ pub(super) struct Preferences(Vec<(i64, Rc<[bool]>)>);
 
 impl Preferences {
     pub(super) fn of(context: &PlanContext<'_>, prefer: &[Preference]) -> Self {
-        Self(
-            prefer
-                .iter()
-                .map(|preference| (i64::from(preference.weight), context.matching(preference)))
-                .collect(),
-        )
+        let resolve = |preference: &Preference| (i64::from(preference.weight), context.matching(preference));
+        Self(prefer.iter().map(resolve).collect())
     }
 
     /// The total weight of the preferences that the node at this index matches.
@@ -97,8 +93,13 @@ impl PlacementQuery<'_> {
     /// The score, if it exceeds `least`.
     pub(super) fn score_above(&self, site: &Site<'_>, least: i64) -> Option<i64> {
         // Utilisation only lowers the score, so it is computed only for the best nodes.
-        let most = Some(self.score_without_use(site)).filter(|most| *most > least)?;
-        Some(most + self.in_use(site)).filter(|score| *score > least)
+        let upper_bound = self.score_without_use(site);
+        if upper_bound <= least {
+            return None;
+        }
+
+        let score = upper_bound + self.in_use(site);
+        (score > least).then_some(score)
     }
 
     fn score_without_use(&self, site: &Site<'_>) -> i64 {
@@ -109,22 +110,35 @@ impl PlacementQuery<'_> {
     /// The non-zero components of a node's score.
     pub(super) fn parts(&self, site: &Site<'_>) -> Vec<(Part<'_>, i64)> {
         let placement = &self.spec().placement;
-        let probe = self.failed_probes.get(&site.node.id).map(Part::FailedProbe);
-        let label = placement.spread.as_deref().unwrap_or_default();
-        let own =
-            [Some(Part::Requested), Some(Part::Stays), probe, Some(Part::Sibling), Some(Part::Spread(label))];
-        let own = own.into_iter().zip(self.own(site)).filter_map(|(part, points)| Some((part?, points)));
-        let preferences = placement.prefer.iter().filter(|preference| site.suits(preference));
-        let preferences = preferences
-            .map(|preference| (Part::Prefer(&preference.label), PREFER * i64::from(preference.weight)));
+        let mut parts = Vec::new();
+        let mut add = |part, points: i64| {
+            if points != 0 {
+                parts.push((part, points));
+            }
+        };
+
+        let [requested, stays, failed_probe, siblings, spread] = self.own(site);
+        add(Part::Requested, requested);
+        add(Part::Stays, stays);
+        if let Some(refused) = self.failed_probes.get(&site.node.id) {
+            add(Part::FailedProbe(refused), failed_probe);
+        }
+        add(Part::Sibling, siblings);
+        add(Part::Spread(placement.spread.as_deref().unwrap_or_default()), spread);
+
+        for preference in placement.prefer.iter().filter(|preference| site.suits(preference)) {
+            add(Part::Prefer(&preference.label), PREFER * i64::from(preference.weight));
+        }
+
         let instances = self.instances(site);
-        let load = [(Part::Instances(-instances / INSTANCE), instances), (Part::Use, self.in_use(site))];
-        own.chain(preferences).chain(load).filter(|(_, points)| *points != 0).collect()
+        add(Part::Instances(-instances / INSTANCE), instances);
+        add(Part::Use, self.in_use(site));
+        parts
     }
 
     /// The slot-specific components: an operator's request, staying, a failed probe, other instances on the node, and the spread.
     fn own(&self, site: &Site<'_>) -> [i64; 5] {
-        let is_requested = self.fit.entry.is_some_and(|e| e.requested_node == Some(site.node.id));
+        let is_requested = self.fit.entry.is_some_and(|entry| entry.requested_node == Some(site.node.id));
         let stays = self.purpose == Purpose::Stay(site.node.id);
         let siblings = self.siblings.get(site.at).copied().unwrap_or_default();
         let beside = self.spread.as_ref().map_or(0, |spread| spread.beside(site.at));
@@ -139,7 +153,8 @@ impl PlacementQuery<'_> {
 
     /// 1 if this instance would be new on the node, otherwise 0.
     fn new_there(&self, site: &Site<'_>) -> u64 {
-        u64::from(self.fit.entry.and_then(|e| e.current()).and_then(home) != Some(site.node.id))
+        let current_home = self.fit.entry.and_then(|entry| entry.current()).and_then(home);
+        u64::from(current_home != Some(site.node.id))
     }
 
     /// The cost of the node's instances, including this one.
@@ -151,20 +166,18 @@ impl PlacementQuery<'_> {
     /// The cost of the node's utilisation, including this instance.
     fn in_use(&self, site: &Site<'_>) -> i64 {
         let needs = self.spec().resources;
-        let has = site.node.capacity();
-        let busy = site.host.settled;
+        let capacity = site.node.capacity();
+        let load = site.host.settled;
         let new = self.new_there(site);
-        let share = |used: u64, needs: u32, has: u32| {
-            (used + new * u64::from(needs))
-                .saturating_mul(1000)
-                .checked_div(u64::from(has))
-                .unwrap_or_default()
+
+        // A capacity of 0 means unknown, and costs nothing.
+        let thousandths = |used: u64, needs: u32, capacity: u32| {
+            let total = used + new * u64::from(needs);
+            total.saturating_mul(1000).checked_div(u64::from(capacity)).unwrap_or_default()
         };
-        let used = share(busy.cpu_millis, needs.cpu_millis, has.cpu_millis).max(share(
-            busy.memory_mib,
-            needs.memory_mib,
-            has.memory_mib,
-        ));
-        -i64::try_from(used.min(100_000)).unwrap_or(100_000)
+        let cpu = thousandths(load.cpu_millis, needs.cpu_millis, capacity.cpu_millis);
+        let memory = thousandths(load.memory_mib, needs.memory_mib, capacity.memory_mib);
+
+        -i64::try_from(cpu.max(memory).min(100_000)).unwrap_or(100_000)
     }
 }

@@ -82,11 +82,14 @@ impl<'a> Budget<'a> {
         if verdicts.is_empty() {
             return Vec::new();
         }
+
         let bytes = verdicts.iter().map(NodeVerdict::bytes).sum();
         if let Some(left) = self.details.get().checked_sub(bytes) {
             self.details.set(left);
             return verdicts.to_vec();
         }
+
+        // Later verdicts are omitted too, even if they would fit.
         self.details.set(0);
         self.leave_out(1);
         Vec::new()

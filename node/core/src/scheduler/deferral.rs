@@ -20,8 +20,10 @@ pub fn suspension_limits(state: &State) -> BTreeMap<SessionId, Duration> {
     if state.pause.is_some() || !state.has_features(features::LEVEL_15_SUSPENSION) {
         return limits;
     }
+
     for (service, id, slot) in state.slots_with_services() {
-        let Some((service, placement)) = service.zip(slot.current()) else { continue };
+        let Some(service) = service else { continue };
+        let Some(placement) = slot.current() else { continue };
         let limit = service.declaration_of(placement).suspension_limit();
         if !limit.is_zero()
             && placement.phase == Phase::Active
@@ -33,6 +35,7 @@ pub fn suspension_limits(state: &State) -> BTreeMap<SessionId, Duration> {
             *longest = limit.max(*longest);
         }
     }
+
     limits.retain(|id, _| state.sessions.get(id).is_some_and(|session| should_resume(state, session)));
     limits
 }
@@ -57,30 +60,41 @@ pub fn irreplaceable(
     if kept.is_empty() {
         return BTreeSet::new();
     }
-    let mut closed =
-        silent.iter().fold(State { now: facts.now, ..state.clone() }, |state, id| state.without_session(*id));
+
+    // The state if all silent sessions were closed.
+    let mut closed = State { now: facts.now, ..state.clone() };
+    for id in silent {
+        closed = closed.without_session(*id);
+    }
     for job in kept.iter().flat_map(|session| jobs_due_again(state, session)) {
         closed.simulate_run(job);
     }
+
     // An overdue session blocks every change of the membership (R14).
-    if next_change(&closed, &Facts { sessions_in_time: true, guards_adopted: true, ..facts.clone() })
-        .is_some()
-    {
+    let facts_after_close = Facts { sessions_in_time: true, guards_adopted: true, ..facts.clone() };
+    if next_change(&closed, &facts_after_close).is_some() {
         return BTreeSet::new();
     }
-    let is_replaced = |after: &State, node: NodeId| {
-        let slots = state.placements_on(node).filter_map(|(id, _)| after.slots.get(id));
-        slots.flat_map(|slot| &slot.placements).any(|it| it.node != node && it.session.is_some())
-    };
+
     // One plan decides an ordinary failover. A preemption needs more.
     let then = facts.now.plus(longest_replace_after(state));
     let planned = closed.with_plan(&plan(&closed, then));
-    kept.retain(|session| !is_replaced(&planned, session.node));
+    kept.retain(|session| !is_any_replaced(state, &planned, session.node));
     if !kept.is_empty() {
         let settled = settle(planned, then, budget);
-        kept.retain(|session| !budget.has_ended() && !is_replaced(&settled, session.node));
+        kept.retain(|session| !budget.has_ended() && !is_any_replaced(state, &settled, session.node));
     }
+
     kept.into_iter().map(|session| session.id).collect()
+}
+
+/// Whether a slot that is on a node in `before` has a placement on another, live node in `after`.
+fn is_any_replaced(before: &State, after: &State, node: NodeId) -> bool {
+    before
+        .placements_on(node)
+        .filter_map(|(id, _)| after.slots.get(id))
+        .flat_map(|slot| &slot.placements)
+        .any(|placement| placement.node != node && placement.session.is_some())
 }
 
 /// The jobs that run in a deferred session, and have had a tick since. Another host may be able to take their next runs.
@@ -93,17 +107,26 @@ fn jobs_due_again<'a>(state: &'a State, session: &Session) -> Vec<&'a ServiceNam
 /// Whether something other than a placement waits for the close: a stop, a move, an update, a fence, the result of a killed job,
 /// or the other copies of a database or volume.
 fn is_close_awaited(state: &State, node: NodeId) -> bool {
-    let is_settled = |(id, placement): (&SlotId, &Placement)| {
-        let Some(service) = state.services.get(&id.service) else { return false };
-        placement.phase == Phase::Active
-            && state.wants(id)
-            && state.slots.get(id).is_some_and(|slot| slot.requested_node.is_none())
-            && !service.is_outdated(placement)
-            && service.declaration_of(placement).fence.or(service.spec.fence).is_none()
-            // The result of a run that cannot be suspended is known already.
-            && (service.spec.mode != Mode::Job || !service.declaration_of(placement).suspension_limit().is_zero())
-            && state.replica_sets.get(&id.service).is_none_or(|set| set.members.len() == 1)
-    };
-    !state.placements_on(node).all(is_settled)
+    state.placements_on(node).any(|(id, placement)| awaits_close(state, id, placement))
         || state.volumes.sets.values().any(|set| set.copy_on(node).is_some() && set.copies.len() > 1)
+}
+
+/// [`is_close_awaited`] for one placement.
+fn awaits_close(state: &State, id: &SlotId, placement: &Placement) -> bool {
+    let Some(service) = state.services.get(&id.service) else { return true };
+
+    let is_settled = placement.phase == Phase::Active
+        && state.wants(id)
+        && state.slots.get(id).is_some_and(|slot| slot.requested_node.is_none())
+        && !service.is_outdated(placement);
+    if !is_settled {
+        return true;
+    }
+
+    let running_spec = service.declaration_of(placement);
+    let has_fence = running_spec.fence.is_some() || service.spec.fence.is_some();
+    // The result of a run that cannot be suspended is known already.
+    let is_killed_job = service.spec.mode == Mode::Job && running_spec.suspension_limit().is_zero();
+    let has_other_members = state.replica_sets.get(&id.service).is_some_and(|set| set.members.len() != 1);
+    has_fence || is_killed_job || has_other_members
 }

@@ -11,7 +11,7 @@ use crate::plan::{Action, ActionKind, Plan};
 use crate::spec::Mode;
 use crate::state::State;
 use crate::state::node::Node;
-use crate::state::slot::{Phase, Placement};
+use crate::state::slot::{Phase, Placement, Slot};
 use crate::time::Timestamp;
 
 /// One line of a response.
@@ -28,6 +28,21 @@ pub struct Item {
     pub reason: String,
     /// The verdicts on all candidate nodes, where they help to explain the action.
     pub refusals: Vec<NodeVerdict>,
+}
+
+impl Item {
+    /// A line about one instance, without nodes or verdicts.
+    pub(super) fn about(slot: SlotId, action: ItemAction, reason: String) -> Self {
+        Self {
+            service: slot.service.clone(),
+            instance: Some(slot),
+            node: None,
+            to: None,
+            action,
+            reason,
+            refusals: Vec::new(),
+        }
+    }
 }
 
 /// The action that would be taken.
@@ -121,14 +136,15 @@ impl NodeVerdict {
 #[must_use]
 pub fn items_of_plan(state: &State, plan: &Plan, now: Timestamp, budget: &Budget<'_>) -> Vec<Item> {
     let mut items: Vec<Item> = plan.actions.iter().map(|action| of_action(state, action)).collect();
+
     // Include the resources that the plan itself uses.
     let after = state.with_plan(plan);
     let context = PlanContext::for_evaluation(&after, now);
     let mut last = None;
     for service in context.services_in_order() {
         for slot in context.wanted_slots(&service) {
-            let held = context.slot(&slot).is_some_and(|s| !s.placements.is_empty());
-            if held || is_suspended(&context, &slot) {
+            let is_placed = context.slot(&slot).is_some_and(|entry| !entry.placements.is_empty());
+            if is_placed || is_suspended(&context, &slot) {
                 continue;
             }
             if !budget.lasts() {
@@ -143,38 +159,39 @@ pub fn items_of_plan(state: &State, plan: &Plan, now: Timestamp, budget: &Budget
 /// Whether the slot of an `everywhere` service is vacant because its node is out of service. Such a slot does not count as
 /// unplaced.
 fn is_suspended(context: &PlanContext<'_>, slot: &SlotId) -> bool {
-    let everywhere = context.service(&slot.service).is_some_and(|s| s.spec.mode == Mode::Everywhere);
-    everywhere && is_out_of_service(context.node(NodeId(slot.index)))
+    is_everywhere(&context.state, slot) && is_out_of_service(context.node(NodeId(slot.index)))
+}
+
+fn is_everywhere(state: &State, slot: &SlotId) -> bool {
+    state.services.get(&slot.service).is_some_and(|service| service.spec.mode == Mode::Everywhere)
 }
 
 fn is_out_of_service(node: Option<&Node>) -> bool {
-    node.is_none_or(|n| n.session.is_none() || n.drain.is_some() || n.cordoned || n.maintenance)
+    node.is_none_or(|node| {
+        node.session.is_none() || node.drain.is_some() || node.cordoned || node.maintenance
+    })
 }
 
 /// Describes an unplaced instance. The `last` result is reused for slots that differ from it only in their index.
 fn unplaced(context: &PlanContext<'_>, slot: SlotId, last: &mut Option<Item>, budget: &Budget<'_>) -> Item {
     let service = context.service(&slot.service);
     let is_alike = service.is_some_and(|service| is_interchangeable(context, &service, &slot));
-    let known = last.take().filter(|last| is_alike && last.service == slot.service);
-    let item = known.unwrap_or_else(|| Item {
-        service: slot.service.clone(),
-        instance: None,
-        node: None,
-        to: None,
-        action: ItemAction::Unplaced,
-        reason: why_unplaced(context, &slot),
-        refusals: verdicts(context, &slot),
-    });
-    let listed = Item {
-        service: slot.service.clone(),
-        instance: Some(slot),
-        node: None,
-        to: None,
-        action: item.action,
-        reason: item.reason.clone(),
-        refusals: budget.admit(&item.refusals),
+    let full = match last.take() {
+        Some(known) if is_alike && known.service == slot.service => known,
+        _ => {
+            let reason = why_unplaced(context, &slot);
+            Item {
+                refusals: verdicts(context, &slot),
+                ..Item::about(slot.clone(), ItemAction::Unplaced, reason)
+            }
+        }
     };
-    *last = is_alike.then_some(item);
+
+    let refusals = budget.admit(&full.refusals);
+    let listed = Item { refusals, ..Item::about(slot, full.action, full.reason.clone()) };
+    if is_alike {
+        *last = Some(full);
+    }
     listed
 }
 
@@ -188,35 +205,28 @@ fn verdicts(context: &PlanContext<'_>, slot: &SlotId) -> Vec<NodeVerdict> {
 
 pub(super) fn of_action(state: &State, action: &Action) -> Item {
     let slot = state.slots.get(&action.slot);
-    let current = slot.and_then(|s| s.current()).map(|p| p.node);
-    let name = |node: NodeId| state.name_of(node);
-    let (item_action, node, to) = match action.kind {
+    let current = slot.and_then(Slot::current).map(|placement| placement.node);
+    let node_of = |generation| Some(slot?.placement(generation)?.node);
+
+    let (item_action, from, to) = match action.kind {
         ActionKind::Assign(target) if current.is_none() => (ItemAction::Start, None, Some(target.node)),
         ActionKind::Assign(target) => (ItemAction::Replace, current, Some(target.node)),
-        ActionKind::Revoke { generation, target } => {
-            let from = slot.and_then(|s| s.placement(generation)).map(|p| p.node);
-            match target {
-                None => (ItemAction::Stop, from, None),
-                Some(t) if Some(t.node) == from => (ItemAction::Restart, from, Some(t.node)),
-                Some(t) => (ItemAction::Move, from, Some(t.node)),
-            }
+        ActionKind::Revoke { generation, target: Some(target) } => {
+            let from = node_of(generation);
+            let item_action = if from == Some(target.node) { ItemAction::Restart } else { ItemAction::Move };
+            (item_action, from, Some(target.node))
         }
-        ActionKind::Abandon { generation } => {
-            (ItemAction::Stop, slot.and_then(|s| s.placement(generation)).map(|p| p.node), None)
+        ActionKind::Revoke { generation, target: None } | ActionKind::Abandon { generation } => {
+            (ItemAction::Stop, node_of(generation), None)
         }
         ActionKind::Update { .. } => (ItemAction::Restart, current, current),
-        ActionKind::Keep { generation } => {
-            (ItemAction::Keep, slot.and_then(|s| s.placement(generation)).map(|p| p.node), None)
-        }
+        ActionKind::Keep { generation } => (ItemAction::Keep, node_of(generation), None),
     };
+
     Item {
-        service: action.slot.service.clone(),
-        instance: Some(action.slot.clone()),
-        node: node.map(name),
-        to: to.map(name),
-        action: item_action,
-        reason: action.reason.clone(),
-        refusals: Vec::new(),
+        node: from.map(|node| state.name_of(node)),
+        to: to.map(|node| state.name_of(node)),
+        ..Item::about(action.slot.clone(), item_action, action.reason.clone())
     }
 }
 
@@ -241,70 +251,93 @@ pub(super) fn lacks_replacement(
 
 /// The differences between two states, slot by slot, with each instance's previous and final node.
 pub(super) fn difference(before: &State, after: &State, now: Timestamp, budget: &Budget<'_>) -> Vec<Item> {
-    // Both are sorted by slot.
-    let mut old = before.slots.iter().peekable();
-    let mut new = after.slots.iter().peekable();
     let mut items = Vec::new();
     // Needed only for unplaced instances.
     let mut context = None;
-    let mut last = None;
-    let is_everywhere =
-        |slot: &SlotId| after.services.get(&slot.service).is_some_and(|s| s.spec.mode == Mode::Everywhere);
+    let mut last_unplaced = None;
+
+    // Both are sorted by slot, so the smaller of their next ids is the next slot.
+    let mut old = before.slots.iter().peekable();
+    let mut new = after.slots.iter().peekable();
     while let Some(slot) = old.peek().into_iter().chain(new.peek()).map(|(id, _)| *id).min() {
         if !budget.lasts() {
             break;
         }
         let was = old.next_if(|(id, _)| *id == slot).and_then(|(_, entry)| entry.current());
         let is = new.next_if(|(id, _)| *id == slot).and_then(|(_, entry)| entry.current());
-        let from = was.map(|p| p.node);
-        let item = |action, to: Option<NodeId>, reason: String| Item {
-            service: slot.service.clone(),
-            instance: Some(slot.clone()),
-            node: from.map(|n| before.name_of(n)),
-            to: to.map(|n| before.name_of(n)),
-            action,
-            reason,
-            refusals: Vec::new(),
+
+        let mut item = match change_of(before, after, slot, was, is, now) {
+            None => continue,
+            Some(Change::Unplaced) => {
+                let context = context.get_or_insert_with(|| PlanContext::new(after, now));
+                unplaced(context, slot.clone(), &mut last_unplaced, budget)
+            }
+            Some(Change::Placed(action, placement)) => Item {
+                to: Some(before.name_of(placement.node)),
+                ..Item::about(slot.clone(), action, placement.reason.clone())
+            },
+            Some(Change::Gone(action, reason)) => Item::about(slot.clone(), action, reason.to_owned()),
         };
-        match is {
-            Some(p) if Some(p.node) == from && matches!(p.phase, Phase::Active) => {}
-            Some(p) if was.is_some_and(|was| lacks_replacement(after, slot, was, p, now)) => {
-                let context = context.get_or_insert_with(|| PlanContext::new(after, now));
-                let item = unplaced(context, slot.clone(), &mut last, budget);
-                items.push(Item { node: from.map(|n| before.name_of(n)), ..item });
-            }
-            Some(p)
-                if p.is_orphaned() && is_everywhere(slot) && was.is_some_and(|was| !was.is_orphaned()) =>
-            {
-                let reason = "it is lost with its node; the service runs one instance on each remaining node";
-                items.push(item(ItemAction::Stop, None, reason.to_owned()));
-            }
-            Some(p) if p.is_orphaned() => {
-                items.push(item(
-                    ItemAction::Keep,
-                    None,
-                    "its node is lost, and it is not replaced".to_owned(),
-                ));
-            }
-            Some(p) if from.is_none() => items.push(item(ItemAction::Start, Some(p.node), p.reason.clone())),
-            Some(p) if before.is_exclusive(&slot.service) || before.is_pinned(&slot.service) => {
-                items.push(item(ItemAction::Move, Some(p.node), p.reason.clone()));
-            }
-            Some(p) => items.push(item(ItemAction::Replace, Some(p.node), p.reason.clone())),
-            // An `everywhere` service has no instance on a node that was already out of service.
-            None if was.is_none()
-                && is_everywhere(slot)
-                && is_out_of_service(before.nodes.get(&NodeId(slot.index))) => {}
-            None if after.wants(slot) => {
-                let context = context.get_or_insert_with(|| PlanContext::new(after, now));
-                let item = unplaced(context, slot.clone(), &mut last, budget);
-                items.push(Item { node: from.map(|n| before.name_of(n)), ..item });
-            }
-            None if was.is_some() => {
-                items.push(item(ItemAction::Stop, None, "is no longer needed on its node".to_owned()));
-            }
-            None => {}
-        }
+        item.node = was.map(|was| before.name_of(was.node));
+        items.push(item);
     }
     items
+}
+
+/// What has happened to the instance of a slot.
+enum Change<'a> {
+    /// It should run, and no node takes it.
+    Unplaced,
+    /// It has this new placement.
+    Placed(ItemAction, &'a Placement),
+    /// It is lost or stopped, and gets no other node for this reason.
+    Gone(ItemAction, &'static str),
+}
+
+/// Compares the current placements that a slot has in two states. `None`: there is nothing to report.
+fn change_of<'a>(
+    before: &State,
+    after: &State,
+    slot: &SlotId,
+    was: Option<&Placement>,
+    is: Option<&'a Placement>,
+    now: Timestamp,
+) -> Option<Change<'a>> {
+    let Some(is) = is else {
+        // An `everywhere` service has no instance on a node that was already out of service.
+        if was.is_none()
+            && is_everywhere(after, slot)
+            && is_out_of_service(before.nodes.get(&NodeId(slot.index)))
+        {
+            return None;
+        }
+        if after.wants(slot) {
+            return Some(Change::Unplaced);
+        }
+        return was.is_some().then_some(Change::Gone(ItemAction::Stop, "is no longer needed on its node"));
+    };
+
+    if is.phase == Phase::Active && was.is_some_and(|was| was.node == is.node) {
+        return None;
+    }
+    if was.is_some_and(|was| lacks_replacement(after, slot, was, is, now)) {
+        return Some(Change::Unplaced);
+    }
+
+    if is.is_orphaned() {
+        if is_everywhere(after, slot) && was.is_some_and(|was| !was.is_orphaned()) {
+            let reason = "it is lost with its node; the service runs one instance on each remaining node";
+            return Some(Change::Gone(ItemAction::Stop, reason));
+        }
+        return Some(Change::Gone(ItemAction::Keep, "its node is lost, and it is not replaced"));
+    }
+
+    let action = if was.is_none() {
+        ItemAction::Start
+    } else if before.is_exclusive(&slot.service) || before.is_pinned(&slot.service) {
+        ItemAction::Move
+    } else {
+        ItemAction::Replace
+    };
+    Some(Change::Placed(action, is))
 }

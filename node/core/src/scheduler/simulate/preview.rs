@@ -1,5 +1,7 @@
 //! Predicts the effect of one operator's command on the instances.
 
+use std::collections::BTreeSet;
+
 use super::{run, settle};
 use crate::command::Command;
 use crate::id::{ServiceName, SlotId};
@@ -25,21 +27,30 @@ pub fn preview(
     if !run(&mut after, command, now).reply?.changed {
         return Ok(None);
     }
+
     let mut items: Vec<Item> =
-        after.replica_sets.keys().filter_map(|it| switchover(state, &after, it)).collect();
-    let before = settle(state.clone(), now, budget);
-    let settled = settle(after.clone(), now, budget);
-    items.extend(
-        difference(&before, &settled, now, budget).into_iter().filter(|it| it.action != ItemAction::Keep),
-    );
+        after.replica_sets.keys().filter_map(|service| switchover(state, &after, service)).collect();
+
+    // Both states are settled, so that their difference is the effect of the command alone.
+    let settled_before = settle(state.clone(), now, budget);
+    let settled_after = settle(after.clone(), now, budget);
+    let changes = difference(&settled_before, &settled_after, now, budget);
+    items.extend(changes.into_iter().filter(|item| item.action != ItemAction::Keep));
+
     let unplaced = |state| items_of_plan(state, &Plan::default(), now, budget);
-    let mut more = unplaced(&settled);
-    more.extend(restarts(state, &after));
-    let mut seen: std::collections::BTreeSet<_> = items.iter().map(|item| item.instance.clone()).collect();
-    let unplaced_before: Vec<_> = unplaced(&before).into_iter().map(|item| item.instance).collect();
+    let unplaced_after = unplaced(&settled_after);
+    let unplaced_before: Vec<_> = unplaced(&settled_before).into_iter().map(|item| item.instance).collect();
+
+    // An instance gets no second line, and is not reported as unplaced if it would be so without the command.
+    let mut seen: BTreeSet<_> = items.iter().map(|item| item.instance.clone()).collect();
     items.retain(|item| item.action != ItemAction::Unplaced || !unplaced_before.contains(&item.instance));
     seen.extend(unplaced_before);
-    items.extend(more.into_iter().filter(|item| seen.insert(item.instance.clone())));
+    for item in unplaced_after.into_iter().chain(restarts(state, &after)) {
+        if seen.insert(item.instance.clone()) {
+            items.push(item);
+        }
+    }
+
     items.sort_by(|a, b| a.instance.cmp(&b.instance));
     Ok(Some(items))
 }
@@ -50,7 +61,8 @@ fn restarts<'a>(before: &'a State, after: &'a State) -> impl Iterator<Item = Ite
         new.wanted && before.services.get(*name).is_some_and(|old| old.rollout != new.rollout)
     });
     restarted.flat_map(|(name, _)| before.slots_of(name)).filter_map(|(slot, entry)| {
-        let node = before.name_of(entry.current().filter(|placement| placement.session.is_some())?.node);
+        let placement = entry.current().filter(|placement| placement.session.is_some())?;
+        let node = before.name_of(placement.node);
         let reason = "it is restarted by a rolling update";
         Some(item(slot.clone(), ItemAction::Restart, node.clone(), node, reason))
     })
@@ -58,31 +70,23 @@ fn restarts<'a>(before: &'a State, after: &'a State) -> impl Iterator<Item = Ite
 
 /// The line for a switchover that the command has begun.
 fn switchover(before: &State, after: &State, service: &ServiceName) -> Option<Item> {
-    let target = |state: &State| Some(state.replica_sets.get(service)?.primary()?.switchover?.0);
-    let to = target(after).filter(|to| target(before) != Some(*to))?;
+    let target_in = |state: &State| {
+        let (target, _) = state.replica_sets.get(service)?.primary()?.switchover?;
+        Some(target)
+    };
+    let to = target_in(after)?;
+    if target_in(before) == Some(to) {
+        return None;
+    }
+
     let set = after.replica_sets.get(service)?;
     let from = set.primary()?.member;
-    let node = |member| Some(after.name_of(set.members.get(&member)?.node?));
+    let node_of = |member| Some(after.name_of(set.members.get(&member)?.node?));
+    let slot = SlotId { service: service.clone(), index: from };
     let reason = "the primary stops once the standby has caught up, and the standby is promoted";
-    Some(item(
-        SlotId { service: service.clone(), index: from },
-        ItemAction::Switchover,
-        node(from)?,
-        node(to)?,
-        reason,
-    ))
+    Some(item(slot, ItemAction::Switchover, node_of(from)?, node_of(to)?, reason))
 }
 
 fn item(slot: SlotId, action: ItemAction, node: String, to: String, reason: &str) -> Item {
-    let service = slot.service.clone();
-    let reason = reason.to_owned();
-    Item {
-        service,
-        instance: Some(slot),
-        node: Some(node),
-        to: Some(to),
-        action,
-        reason,
-        refusals: Vec::new(),
-    }
+    Item { node: Some(node), to: Some(to), ..Item::about(slot, action, reason.to_owned()) }
 }

@@ -15,9 +15,12 @@ pub(super) fn add_effects(state: &State, lost: &[NodeId], items: &mut Vec<Item>)
             }
             continue;
         }
-        let mut copies = state.volumes.sets.get(service).into_iter().flat_map(|set| &set.copies);
-        let gone = copies.find(|copy| lost.contains(&copy.id.node)).map(|copy| state.name_of(copy.id.node));
-        let (Some(gone), Some(placement)) = (gone, state.volume_placement(service)) else { continue };
+
+        let Some(set) = state.volumes.sets.get(service) else { continue };
+        let Some(lost_copy) = set.copies.iter().find(|copy| lost.contains(&copy.id.node)) else { continue };
+        let Some(placement) = state.volume_placement(service) else { continue };
+
+        let gone = state.name_of(lost_copy.id.node);
         let (action, reason) = match effect {
             LossEffect::NoCurrentCopy => {
                 (ItemAction::Unplaced, format!("{gone} has the only current copy of its volumes"))
@@ -30,10 +33,12 @@ pub(super) fn add_effects(state: &State, lost: &[NodeId], items: &mut Vec<Item>)
                 (ItemAction::Keep, format!("its volumes have no redundancy without the copy on {gone}"))
             }
         };
+
+        let keeps_running = action == ItemAction::Keep;
         items.push(Item {
             service: service.clone(),
-            instance: (action != ItemAction::Keep).then(|| SlotId { service: service.clone(), index: 0 }),
-            node: Some(if action == ItemAction::Keep { state.name_of(placement.node) } else { gone }),
+            instance: if keeps_running { None } else { Some(SlotId { service: service.clone(), index: 0 }) },
+            node: Some(if keeps_running { state.name_of(placement.node) } else { gone }),
             to: None,
             action,
             reason,

@@ -29,9 +29,8 @@ impl Losses {
     #[must_use]
     pub fn new(state: &State, lost: &BTreeSet<SessionId>, now: Timestamp) -> Self {
         let PlanContext { occupancy, work_queue, .. } = PlanContext::new(state, now);
-        let before = state.clone();
-        let after = state.clone();
-        let mut losses = Self { before, now, after, occupancy, work_queue, is_guess: false };
+        let mut losses =
+            Self { before: state.clone(), now, after: state.clone(), occupancy, work_queue, is_guess: false };
         losses.close_to_all(lost);
         losses
     }
@@ -47,9 +46,10 @@ impl Losses {
 
     /// These hosts keep their instances until their own session is closed, which matches the view of `apply`.
     fn close_to_all(&mut self, sessions: &BTreeSet<SessionId>) {
-        for session in sessions {
-            let node = self.before.sessions.get(session).map(|session| session.node);
-            if let Some(node) = node.and_then(|node| self.after.nodes.get_mut(&node)) {
+        for id in sessions {
+            if let Some(session) = self.before.sessions.get(id)
+                && let Some(node) = self.after.nodes.get_mut(&session.node)
+            {
                 node.cordoned = true;
             }
         }
@@ -58,29 +58,35 @@ impl Losses {
     /// The plan that accompanies the close of one session: the exclusive slots that it frees are placed in the same apply.
     /// Everything else can wait for the next plan.
     pub fn plan(&mut self, session: SessionId) -> Plan {
-        let node = self.before.sessions.get(&session).map(|s| s.node);
-        let held = node.into_iter().flat_map(|node| self.after.placements_on(node));
-        let freed: BTreeSet<SlotId> = held.map(|(id, _)| id.clone()).collect();
+        let node = self.before.sessions.get(&session).map(|session| session.node);
+        let freed: BTreeSet<SlotId> = match node {
+            Some(node) => self.after.placements_on(node).map(|(id, _)| id.clone()).collect(),
+            None => BTreeSet::new(),
+        };
+
+        // Only the slots of the lost node change, so the occupancy is updated rather than rebuilt.
         let mut occupancy = std::mem::take(&mut self.occupancy);
         let closed = self.after.without_session(session);
-        for (state, add) in [(&self.after, false), (&closed, true)] {
-            for id in &freed {
-                if let Some(slot) = state.slots.get(id) {
-                    occupancy.charge(state.services.get(&id.service), id, slot, add);
-                }
-            }
+        for id in &freed {
+            occupancy.charge_in(&self.after, id, false);
+        }
+        for id in &freed {
+            occupancy.charge_in(&closed, id, true);
         }
         let mut work_queue = self.work_queue.clone();
         work_queue.held.extend(freed.iter().cloned());
+
         let mut context = PlanContext::with(&closed, self.now, occupancy, work_queue);
         context.freed = node.map(|node| (self.before.name_of(node), freed));
         context.no_preemption = self.is_guess;
         until_settled(&mut context, place::place_vacant_exclusive);
+
         // Slots that were already vacant have been tried, and losing another host frees no capacity. Reserved capacity is claimed
         // again in each plan.
         if !context.keeps_any() {
-            self.work_queue.retain_vacant(|_| false);
+            self.work_queue.clear_vacant();
         }
+
         let (plan, state, occupancy) = context.into_parts(self.before.topology);
         self.occupancy = occupancy;
         // The next session's plan starts from the same revision.

@@ -151,9 +151,13 @@ impl Host {
         own: bool,
         counting: Counting,
     ) -> Option<&ServiceName> {
-        let takers = self.ports.get(&port)?.iter();
-        let mut others = takers.filter(|(name, p)| p.count(counting) > u32::from(own && *name == service));
-        others.next().map(|(name, _)| name)
+        for (name, presence) in self.ports.get(&port)? {
+            let own_count = u32::from(own && name == service);
+            if presence.count(counting) > own_count {
+                return Some(name);
+            }
+        }
+        None
     }
 }
 
@@ -161,13 +165,17 @@ impl Relations {
     /// The relations of the services that `is_relevant` selects.
     fn of(state: &State, is_relevant: impl Fn(&ServiceName) -> bool) -> Self {
         let mut relations = Self::default();
+
         for (name, service) in &state.services {
             let placement = &service.spec.placement;
             let is_counted = placement.max_per_node.is_some() || !placement.with.is_empty();
             if is_counted && is_relevant(name) {
-                let own = placement.max_per_node.map(|_| name);
-                relations.counted.extend(own.into_iter().chain(&placement.with).cloned());
+                if placement.max_per_node.is_some() {
+                    relations.counted.push(name.clone());
+                }
+                relations.counted.extend(placement.with.iter().cloned());
             }
+
             for other in &placement.apart {
                 for (one, other) in [(name, other), (other, name)] {
                     if is_relevant(one) {
@@ -177,6 +185,7 @@ impl Relations {
                 }
             }
         }
+
         relations.apart.sort();
         relations.apart.dedup();
         relations.counted.sort();
@@ -207,8 +216,11 @@ impl Occupancy {
         if nodes.is_empty() {
             return Self::default();
         }
+
         let relations = Arc::new(Relations::of(state, is_relevant));
         let mut occupancy = Self { nodes, hosts, relations: Arc::clone(&relations) };
+
+        // With only some of the nodes, the service is looked up only for the slots that are on them.
         if occupancy.nodes.len() < state.nodes.len() {
             for (id, slot) in &state.slots {
                 if carriers(slot).any(|node| occupancy.position(node).is_some()) {
@@ -217,7 +229,8 @@ impl Occupancy {
             }
             return occupancy;
         }
-        // Both are sorted by name.
+
+        // The counted services and the slots are both sorted by name, so no lookups are needed.
         let mut counted = relations.counted.iter().peekable();
         for (service, id, slot) in state.slots_with_services() {
             while counted.next_if(|name| **name < id.service).is_some() {}
@@ -229,9 +242,11 @@ impl Occupancy {
 
     /// A copy restricted to one node.
     pub(super) fn only(&self, node: NodeId) -> Self {
-        let host = self.position(node).and_then(|at| self.hosts.get(at)).cloned();
-        let nodes = host.iter().map(|_| node).collect();
-        Self { nodes, hosts: host.into_iter().collect(), relations: Arc::clone(&self.relations) }
+        let relations = Arc::clone(&self.relations);
+        match self.position(node).and_then(|at| self.hosts.get(at)) {
+            Some(host) => Self { nodes: vec![node], hosts: vec![host.clone()], relations },
+            None => Self { nodes: Vec::new(), hosts: Vec::new(), relations },
+        }
     }
 
     /// The number of indexed nodes.
@@ -264,8 +279,15 @@ impl Occupancy {
         pairs.map(|(_, other)| other)
     }
 
+    /// Adds or subtracts the load that a slot has in this state.
+    pub(crate) fn charge_in(&mut self, state: &State, id: &SlotId, add: bool) {
+        if let Some(slot) = state.slots.get(id) {
+            self.charge(state.services.get(&id.service), id, slot, add);
+        }
+    }
+
     /// Adds or subtracts the load of a slot of this service.
-    pub(crate) fn charge(&mut self, service: Option<&Arc<Service>>, id: &SlotId, slot: &Slot, add: bool) {
+    fn charge(&mut self, service: Option<&Arc<Service>>, id: &SlotId, slot: &Slot, add: bool) {
         let is_counted = self.relations.counted.binary_search(&id.service).is_ok();
         self.change(service, id, slot, is_counted, add);
     }
@@ -281,20 +303,21 @@ impl Occupancy {
         let spec = service.map(|service| &service.spec);
         let needs = spec.map(|spec| spec.resources).unwrap_or_default();
         let settled = slot.current().and_then(home);
+
         for node in carriers(slot) {
             let Some(host) = self.position(node).and_then(|at| self.hosts.get_mut(at)) else { continue };
             host.carried.change(needs, add);
             if settled == Some(node) {
                 host.settled.change(needs, add);
             }
-            let here = |p: &Placement| home(p) == Some(node);
-            let at_home = slot.placements.iter().any(here);
+
+            let at_home = slot.placements.iter().any(|placement| home(placement) == Some(node));
             if is_counted {
                 host.services.entry(id.service.clone()).or_default().change(at_home, add);
             }
             for port in spec.into_iter().flat_map(|spec| &spec.ports) {
-                let takers = host.ports.entry(*port).or_default();
-                takers.entry(id.service.clone()).or_default().change(at_home, add);
+                let users = host.ports.entry(*port).or_default();
+                users.entry(id.service.clone()).or_default().change(at_home, add);
             }
         }
     }
@@ -311,7 +334,9 @@ pub(super) fn home(placement: &Placement) -> Option<NodeId> {
 
 /// The distinct nodes that have or will have a placement of this slot.
 pub(crate) fn carriers(slot: &Slot) -> impl Iterator<Item = NodeId> {
-    let all = || slot.placements.iter().flat_map(|p| [Some(p.node), home(p)]).flatten();
+    let all =
+        || slot.placements.iter().flat_map(|placement| [Some(placement.node), home(placement)]).flatten();
+    // A slot has few placements, so duplicates are found by a search, which needs no allocation.
     let is_first = move |(at, node): &(usize, NodeId)| all().take(*at).all(|before| before != *node);
     all().enumerate().filter(is_first).map(|(_, node)| node)
 }

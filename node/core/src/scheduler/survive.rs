@@ -16,7 +16,7 @@ use super::work_queue::WorkQueue;
 use super::{failed_probe, place, run_work_queue};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::state::State;
-use crate::state::slot::{Phase, Placement};
+use crate::state::slot::{Phase, Placement, Slot};
 use crate::time::Timestamp;
 
 /// The maximum number of combinations of lost nodes that are tried. Single nodes are always all tried.
@@ -37,44 +37,57 @@ pub struct Survival {
     pub keeps_quorum: bool,
 }
 
-/// The unplaced instances, weighted by priority, and then the number of instances that change.
-type Damage = (u64, usize);
+/// The severity of a loss. The fields are compared in order.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Damage {
+    /// The unplaced instances, weighted by priority.
+    unplaced: u64,
+    /// The number of instances that change.
+    changed: usize,
+}
 
 /// Finds the loss of `count` nodes that leaves the most important instances unplaced.
 #[must_use]
 pub fn survive(state: &State, count: usize, now: Timestamp, budget: &Budget<'_>) -> Survival {
-    let mut alive: Vec<NodeId> = state.nodes.values().filter(|n| n.session.is_some()).map(|n| n.id).collect();
     let search = budget.first_half();
     let rest = Rest::of(state, now, &search);
-    alive.sort_by_key(|n| (Reverse(rest.held.get(n).map_or(0, Vec::len)), *n));
+
+    // The search may end early, so it begins with the nodes that have the most instances.
+    let mut alive: Vec<NodeId> =
+        state.nodes.values().filter(|node| node.session.is_some()).map(|node| node.id).collect();
+    alive.sort_by_key(|node| (Reverse(rest.held.get(node).map_or(0, Vec::len)), *node));
     let mut combinations = Combinations::of(alive.len(), count.min(alive.len()));
-    let most = if count == 1 { usize::MAX } else { MAX_COMBINATIONS };
+    let max_tries = if count == 1 { usize::MAX } else { MAX_COMBINATIONS };
+
     let mut worst = None;
     let mut tried = 0;
     let mut complete = true;
     while let Some(picked) = combinations.next() {
-        if tried >= most || !search.lasts() {
+        if tried >= max_tries || !search.lasts() {
             complete = false;
             break;
         }
         tried += 1;
+
         let lost: Vec<NodeId> = picked.iter().map(|i| alive[*i]).collect();
         let damage = if keeps_quorum(state, &lost) {
             rest.damage(&lost)
         } else {
             damage(state, &without_quorum(state, &lost))
         };
-        if worst.as_ref().is_none_or(|(most, _)| damage > *most) {
+        if worst.as_ref().is_none_or(|(worst_damage, _)| damage > *worst_damage) {
             worst = Some((damage, lost));
         }
     }
+
     let lost = worst.map(|(_, lost)| lost).unwrap_or_default();
     let items = if tried > 0 { simulate(state, &lost, now, budget) } else { Vec::new() };
     if search.has_ended() {
         budget.end();
     }
+
     Survival {
-        lost: lost.iter().map(|n| state.name_of(*n)).collect(),
+        lost: lost.iter().map(|node| state.name_of(*node)).collect(),
         items,
         tried,
         complete,
@@ -83,8 +96,8 @@ pub fn survive(state: &State, count: usize, now: Timestamp, budget: &Budget<'_>)
 }
 
 fn damage(state: &State, items: &[Item]) -> Damage {
-    let unplaced = items.iter().filter(|i| i.action == ItemAction::Unplaced);
-    (unplaced.map(|i| weight(state, &i.service)).sum(), items.len())
+    let unplaced = items.iter().filter(|item| item.action == ItemAction::Unplaced);
+    Damage { unplaced: unplaced.map(|item| weight(state, &item.service)).sum(), changed: items.len() }
 }
 
 /// The weight of an unplaced instance. One that is pinned to its data, or needs both copies of its volumes, counts least, so that
@@ -92,9 +105,11 @@ fn damage(state: &State, items: &[Item]) -> Damage {
 fn weight(state: &State, service: &ServiceName) -> u64 {
     /// More than the number of pinned instances that one node can hold.
     const UNPINNED: u64 = 1 << 20;
+
     match state.services.get(service) {
         Some(service) if state.is_pinned_to_data(&service.spec) || service.spec.waits_for_both_copies() => 1,
-        service => UNPINNED * (1 + service.map_or(0, |s| u64::from(s.spec.priority))),
+        Some(service) => UNPINNED * (1 + u64::from(service.spec.priority)),
+        None => UNPINNED,
     }
 }
 
@@ -111,89 +126,109 @@ struct Rest {
     held: BTreeMap<NodeId, Vec<SlotId>>,
 }
 
+/// The state during the replanning of one loss, with its indexes.
+struct Trial {
+    state: State,
+    occupancy: Occupancy,
+    work_queue: WorkQueue,
+}
+
 impl Rest {
     fn of(state: &State, now: Timestamp, budget: &Budget<'_>) -> Self {
         let settled_at = now.plus(longest_replace_after(state));
         let state = settle(state.clone(), settled_at, budget);
+
         let mut held: BTreeMap<NodeId, Vec<SlotId>> = BTreeMap::new();
         for (id, slot) in &state.slots {
             for placement in &slot.placements {
                 held.entry(placement.node).or_default().push(id.clone());
             }
         }
+
         let then = settled_at.plus(longest_replace_after(&state));
         let PlanContext { occupancy, mut work_queue, .. } = PlanContext::new(&state, then);
         work_queue.retain_vacant(|slot| {
-            let follows =
-                state.services.get(&slot.service).is_some_and(|s| !s.spec.placement.with.is_empty());
+            let service = state.services.get(&slot.service);
+            let follows = service.is_some_and(|service| !service.spec.placement.with.is_empty());
             follows || occupancy.apart(&slot.service).next().is_some()
         });
+
         Self { state, then, occupancy, work_queue, held }
     }
 
     /// The damage caused by the loss of these nodes.
     fn damage(&self, lost: &[NodeId]) -> Damage {
-        let mut after = self.state.clone();
-        for session in lost.iter().filter_map(|node| after.nodes.get(node)?.session).collect::<Vec<_>>() {
-            after = after.without_host_of(session);
-        }
-        let mut occupancy = self.occupancy.clone();
-        let mut work_queue = self.work_queue.clone();
-        let touched = lost.iter().filter_map(|node| self.held.get(node)).flatten();
-        for slot in touched.collect::<BTreeSet<_>>() {
-            charge(&mut occupancy, &self.state, slot, false);
-            charge(&mut occupancy, &after, slot, true);
-            work_queue.held.insert(slot.clone());
-        }
         // The exclusive slots of a lost host are placed immediately, and the others by later plans.
-        let at_once = place::place_vacant_exclusive;
-        (after, occupancy, work_queue, _) = self.plan(&after, occupancy, work_queue, at_once);
+        let (mut trial, _) = self.plan(self.without(lost), place::place_vacant_exclusive);
         for _ in 0..MAX_ROUNDS {
             let steps;
-            (after, occupancy, work_queue, steps) = self.plan(&after, occupancy, work_queue, run_work_queue);
-            if !self.simulate_hosts(&mut after, &mut occupancy, &work_queue.held) && steps == 0 {
+            (trial, steps) = self.plan(trial, run_work_queue);
+            let has_acted = self.simulate_hosts(&mut trial);
+            if !has_acted && steps == 0 {
                 break;
             }
         }
-        let (unplaced, changed) = self.compare(&after, &work_queue.held);
-        let (outages, members) = damage(&self.state, &replicas::after_loss(&self.state, lost, self.then));
+
+        let movable = self.compare(&trial.state, &trial.work_queue.held);
+        let bound = damage(&self.state, &replicas::after_loss(&self.state, lost, self.then));
         // Of two losses that a promotable service survives, that of its primary is the worse one.
-        let primaries = lost
-            .iter()
-            .filter_map(|node| self.held.get(node))
-            .flatten()
-            .filter(|slot| self.state.is_primary(slot));
-        (unplaced + outages, changed + members + primaries.count())
+        let primaries = self.slots_on(lost).filter(|slot| self.state.is_primary(slot)).count();
+        Damage {
+            unplaced: movable.unplaced + bound.unplaced,
+            changed: movable.changed + bound.changed + primaries,
+        }
     }
 
-    /// Plans the slots in the work queue, and applies the steps.
-    fn plan(
-        &self,
-        state: &State,
-        occupancy: Occupancy,
-        work_queue: WorkQueue,
-        passes: impl FnOnce(&mut PlanContext<'_>),
-    ) -> (State, Occupancy, WorkQueue, usize) {
-        let mut context = PlanContext::with(state, self.then, occupancy, work_queue);
+    /// The slots on these nodes, once for each placement.
+    fn slots_on(&self, nodes: &[NodeId]) -> impl Iterator<Item = &SlotId> {
+        nodes.iter().filter_map(|node| self.held.get(node)).flatten()
+    }
+
+    /// The cluster directly after the loss of these nodes, with their slots in the work queue.
+    fn without(&self, lost: &[NodeId]) -> Trial {
+        let mut state = self.state.clone();
+        for session in lost.iter().filter_map(|node| self.state.nodes.get(node)?.session) {
+            state = state.without_host_of(session);
+        }
+
+        let mut occupancy = self.occupancy.clone();
+        let mut work_queue = self.work_queue.clone();
+        let touched: BTreeSet<&SlotId> = self.slots_on(lost).collect();
+        for slot in touched {
+            occupancy.charge_in(&self.state, slot, false);
+            occupancy.charge_in(&state, slot, true);
+            work_queue.held.insert(slot.clone());
+        }
+        Trial { state, occupancy, work_queue }
+    }
+
+    /// Plans the slots in the work queue, and applies the steps. Also returns their number.
+    fn plan(&self, trial: Trial, passes: impl FnOnce(&mut PlanContext<'_>)) -> (Trial, usize) {
+        let mut context = PlanContext::with(&trial.state, self.then, trial.occupancy, trial.work_queue);
         passes(&mut context);
+
         let steps = context.steps();
-        (context.state, context.occupancy, context.work_queue, steps)
+        let PlanContext { state, occupancy, work_queue, .. } = context;
+        (Trial { state, occupancy, work_queue }, steps)
     }
 
-    /// Simulates that the hosts execute the pending requests for these slots. Returns whether there were any.
-    fn simulate_hosts(&self, state: &mut State, occupancy: &mut Occupancy, slots: &BTreeSet<SlotId>) -> bool {
+    /// Simulates that the hosts execute the pending requests for the slots in the work queue. Returns whether there were any.
+    fn simulate_hosts(&self, trial: &mut Trial) -> bool {
+        let Trial { state, occupancy, work_queue } = trial;
         let mut has_acted = false;
-        for slot in slots {
-            let reports =
-                state.slots.get(slot).map(|entry| reports_of(state, slot, entry)).unwrap_or_default();
+
+        for slot in &work_queue.held {
+            let Some(entry) = state.slots.get(slot) else { continue };
+            let reports = reports_of(state, slot, entry);
             if reports.is_empty() {
                 continue;
             }
-            charge(occupancy, state, slot, false);
+
+            occupancy.charge_in(state, slot, false);
             for report in reports {
                 replicas::simulate_report(state, &report, self.then);
             }
-            charge(occupancy, state, slot, true);
+            occupancy.charge_in(state, slot, true);
             has_acted = true;
         }
         has_acted
@@ -202,40 +237,39 @@ impl Rest {
     /// Equivalent to [`damage`] of the difference between the states, without building its descriptions. Promotable and pinned
     /// services are assessed separately.
     fn compare(&self, after: &State, touched: &BTreeSet<SlotId>) -> Damage {
-        let mut unplaced = 0;
-        let mut changed = 0;
+        let mut damage = Damage::default();
+
         for slot in touched.iter().filter(|slot| !self.state.stays_with_data(&slot.service)) {
-            let was = self.state.slots.get(slot).and_then(|entry| entry.current());
-            match after.slots.get(slot).and_then(|entry| entry.current()) {
-                Some(is)
-                    if matches!(is.phase, Phase::Active) && was.is_some_and(|was| was.node == is.node) => {}
-                Some(is) if was.is_some_and(|was| self.is_stranded(after, slot, was, is)) => {
-                    unplaced += weight(after, &slot.service);
-                    changed += 1;
-                }
-                Some(_) => changed += 1,
-                None if after.wants(slot) => {
-                    unplaced += weight(after, &slot.service);
-                    changed += 1;
-                }
-                None => changed += usize::from(was.is_some()),
+            let was = self.state.slots.get(slot).and_then(Slot::current);
+            let is = after.slots.get(slot).and_then(Slot::current);
+            let is_unplaced = match (was, is) {
+                (Some(was), Some(is)) if is.phase == Phase::Active && was.node == is.node => continue,
+                (Some(was), Some(is)) => self.is_stranded(after, slot, was, is),
+                (None, Some(_)) => false,
+                (_, None) if after.wants(slot) => true,
+                (Some(_), None) => false,
+                (None, None) => continue,
+            };
+
+            damage.changed += 1;
+            if is_unplaced {
+                damage.unplaced += weight(after, &slot.service);
             }
         }
-        (unplaced, changed)
+        damage
     }
 
     /// Whether an instance has no replacement, or only one on a node with a failed probe.
     fn is_stranded(&self, after: &State, slot: &SlotId, was: &Placement, is: &Placement) -> bool {
-        let service = self.state.services.get(&slot.service).filter(|_| was.node != is.node);
-        lacks_replacement(after, slot, was, is, self.then)
-            || service
-                .is_some_and(|it| failed_probe(&self.state, &it.spec, Some(was.node), is.node).is_some())
-    }
-}
+        if lacks_replacement(after, slot, was, is, self.then) {
+            return true;
+        }
+        if was.node == is.node {
+            return false;
+        }
 
-fn charge(occupancy: &mut Occupancy, state: &State, slot: &SlotId, add: bool) {
-    if let Some(entry) = state.slots.get(slot) {
-        occupancy.charge(state.services.get(&slot.service), slot, entry, add);
+        let Some(service) = self.state.services.get(&slot.service) else { return false };
+        failed_probe(&self.state, &service.spec, Some(was.node), is.node).is_some()
     }
 }
 
@@ -253,6 +287,8 @@ impl Combinations {
     fn next(&mut self) -> Option<Vec<usize>> {
         let picked = self.next.take()?;
         let count = picked.len();
+
+        // Increment the last index that has not reached its maximum, and let the later ones follow it directly.
         let movable = (0..count).rev().find(|i| picked[*i] < self.of - count + i);
         self.next = movable.map(|i| {
             let mut next = picked.clone();

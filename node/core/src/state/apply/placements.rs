@@ -14,8 +14,8 @@ use crate::id::{Generation, NodeId, Revision, ServiceName, SlotId};
 use crate::plan::{Action, ActionKind, Plan, Target};
 use crate::refusal::Refusal;
 use crate::scheduler::{Fit, Occupancy};
-use crate::spec::{Fence, Mode};
-use crate::state::session::Contact;
+use crate::spec::{Fence, Mode, ServiceSpec};
+use crate::state::session::{Contact, Session};
 use crate::state::slot::{InstanceState, Observed, Phase, Placement, Slot};
 use crate::state::{State, features};
 
@@ -25,10 +25,12 @@ type StepResult = Result<(), Cow<'static, str>>;
 impl State {
     pub(super) fn apply_plan(&mut self, plan: &Plan, events: &mut Vec<Event>) -> Applied {
         if plan.base != self.topology {
-            let is_of_use = self.run_late(plan, events);
-            let stale = Refusal::StalePlan { base: plan.base, topology: self.topology };
-            return if is_of_use { Ok(Effect::TOPOLOGY) } else { Err(stale) };
+            if self.run_late(plan, events) {
+                return Ok(Effect::TOPOLOGY);
+            }
+            return Err(Refusal::StalePlan { base: plan.base, topology: self.topology });
         }
+
         self.run_actions(plan, events);
         Ok(if plan.actions.is_empty() { Effect::NONE } else { Effect::TOPOLOGY })
     }
@@ -47,14 +49,21 @@ impl State {
     }
 
     /// Computes the occupancy of all the plan's target nodes in a single pass.
-    fn occupancy_of_targets(&self, plan: &Plan, target: fn(&ActionKind) -> Option<Target>) -> Occupancy {
+    fn occupancy_of_targets(&self, plan: &Plan, target_of: fn(&ActionKind) -> Option<Target>) -> Occupancy {
+        // Below this level, `check_fit` reads no occupancy.
         if !self.has_features(features::LEVEL_3_STRICT_APPLY) {
             return Occupancy::default();
         }
-        let service_and_target =
-            |action: &Action| Some((action.slot.service.clone(), target(&action.kind)?.node));
-        let (services, nodes): (BTreeSet<_>, BTreeSet<_>) =
-            plan.actions.iter().filter_map(service_and_target).unzip();
+
+        let mut services = BTreeSet::new();
+        let mut nodes = BTreeSet::new();
+        for action in &plan.actions {
+            if let Some(target) = target_of(&action.kind) {
+                services.insert(&action.slot.service);
+                nodes.insert(target.node);
+            }
+        }
+
         let nodes = nodes.iter().filter_map(|node| self.nodes.get(node));
         Occupancy::of(self, nodes, |service| services.contains(service))
     }
@@ -78,11 +87,13 @@ impl State {
             return Err(why.into());
         }
         if let ActionKind::Assign(target) = action.kind {
-            let left = self.slots.get(slot).and_then(Slot::current).map(|p| p.node);
+            let left = self.slots.get(slot).and_then(Slot::current).map(|placement| placement.node);
             self.check_assignment(slot, target)?;
             self.check_fit(slot, target, left, occupancy)?;
         }
-        self.charge(occupancy, slot, false);
+
+        // The slot's load is subtracted before the step and added after it, even if the step is refused.
+        occupancy.charge_in(self, slot, false);
         let done = match action.kind {
             ActionKind::Assign(target) => {
                 self.place(slot, target, &action.reason, events);
@@ -95,14 +106,8 @@ impl State {
             ActionKind::Keep { generation } => self.keep(slot, generation, &action.reason, events),
             ActionKind::Update { generation } => self.update_tasks(slot, generation, events),
         };
-        self.charge(occupancy, slot, true);
+        occupancy.charge_in(self, slot, true);
         done
-    }
-
-    fn charge(&self, occupancy: &mut Occupancy, slot: &SlotId, add: bool) {
-        if let Some(entry) = self.slots.get(slot) {
-            occupancy.charge(self.services.get(&slot.service), slot, entry, add);
-        }
     }
 
     /// The second step of a planned move: places an instance that has stopped on `from` on its target.
@@ -115,12 +120,14 @@ impl State {
         events: &mut Vec<Event>,
     ) -> StepResult {
         self.check_assignment(slot, target)?;
+
         // A restart in place adds no load to the node.
         if target.node != from && self.has_features(features::LEVEL_3_STRICT_APPLY) {
             let occupancy =
                 Occupancy::of(self, self.nodes.get(&target.node), |service| *service == slot.service);
             self.check_fit(slot, target, Some(from), &occupancy)?;
         }
+
         self.place(slot, target, reason, events);
         Ok(())
     }
@@ -137,10 +144,15 @@ impl State {
         if !self.has_features(features::LEVEL_3_STRICT_APPLY) {
             return Ok(());
         }
+
         let node = self.nodes.get(&target.node).ok_or("the node has left")?;
-        let objection =
-            Fit::new(self, occupancy, slot, left).and_then(|fit| fit.objection(&occupancy.site(self, node)?));
-        objection.map_or(Ok(()), |why| Err(format!("{} {why}", node.name).into()))
+        if let Some(fit) = Fit::new(self, occupancy, slot, left)
+            && let Some(site) = occupancy.site(self, node)
+            && let Some(why) = fit.objection(&site)
+        {
+            return Err(format!("{} {why}", node.name).into());
+        }
+        Ok(())
     }
 
     /// R10: the named session must be open and belong to the target node, and an exclusive slot must be free.
@@ -152,85 +164,130 @@ impl State {
         if service.is_held_for_release() {
             return Err("the service waits for a release command".into());
         }
-        let session = target.session.and_then(|e| self.sessions.get(&e)).ok_or("the session is not open")?;
+
+        let session =
+            target.session.and_then(|id| self.sessions.get(&id)).ok_or("the session is not open")?;
         if session.node != target.node {
             return Err("the session belongs to another node".into());
         }
         if session.contact != Contact::Heard {
             return Err("the node's lease is overdue".into());
         }
-        let held = self.slots.get(slot).map_or(&[][..], |s| &s.placements);
-        let refused = match service.spec.mode {
-            Mode::Exclusive | Mode::Job if slot.index != 0 => "an exclusive service has only one slot",
-            Mode::Exclusive | Mode::Job if !held.is_empty() => "the slot is occupied",
-            Mode::Job if !service.wants_run() => "the job has no run to start",
-            _ if !self.has_current_copy(service, target.node) => {
-                "the node has no current copy of the volumes"
+
+        let held = self.slots.get(slot).map_or(&[][..], |entry| &entry.placements);
+        if matches!(service.spec.mode, Mode::Exclusive | Mode::Job) {
+            if slot.index != 0 {
+                return Err("an exclusive service has only one slot".into());
             }
-            _ if self.free_ports(slot, target.node).is_none() => "the node has no free automatic port",
-            _ if self.fencing.holds.contains_key(slot) => "the slot waits for the fence of its previous host",
-            Mode::Exclusive | Mode::Job
-                if service.spec.fence == Some(Fence::Watchdog) && session.watchdog.is_none() =>
-            {
-                "the node has no watchdog"
+            if !held.is_empty() {
+                return Err("the slot is occupied".into());
             }
-            Mode::Exclusive | Mode::Job if !service.spec.is_enforced_by(session.enforcement) => {
-                "the node has no kernel enforcement of its lease"
-            }
-            Mode::Promotable(_) if !held.is_empty() => "the slot is occupied",
-            Mode::Promotable(_) if !service.spec.is_enforced_by(session.enforcement) => {
-                "the node has no kernel enforcement of its lease"
+        }
+        if service.spec.mode == Mode::Job && !service.wants_run() {
+            return Err("the job has no run to start".into());
+        }
+
+        if !self.has_current_copy(service, target.node) {
+            return Err("the node has no current copy of the volumes".into());
+        }
+        if self.free_ports(slot, target.node).is_none() {
+            return Err("the node has no free automatic port".into());
+        }
+        if self.fencing.holds.contains_key(slot) {
+            return Err("the slot waits for the fence of its previous host".into());
+        }
+
+        self.check_mode_rules(&service.spec, slot, held, session)
+    }
+
+    /// The remaining checks of an assignment to the node of `session`, which depend on the service's mode. `held` are the slot's
+    /// placements.
+    fn check_mode_rules(
+        &self,
+        spec: &ServiceSpec,
+        slot: &SlotId,
+        held: &[Placement],
+        session: &Session,
+    ) -> StepResult {
+        let node = session.node;
+        match spec.mode {
+            Mode::Exclusive | Mode::Job => {
+                if spec.fence == Some(Fence::Watchdog) && session.watchdog.is_none() {
+                    return Err("the node has no watchdog".into());
+                }
+                check_enforcement(spec, session)
             }
             Mode::Promotable(_) => {
-                return self.member_objection(slot, target.node).map_or(Ok(()), |why| Err(why.into()));
+                if !held.is_empty() {
+                    return Err("the slot is occupied".into());
+                }
+                check_enforcement(spec, session)?;
+                self.member_objection(slot, node).map_or(Ok(()), |why| Err(why.into()))
             }
-            Mode::Replicated { count }
-                if slot.index > u64::from(count)
-                    || (slot.index == u64::from(count) && !self.allows_extra_instance(&service.spec)) =>
-            {
-                "the slot exceeds the service's instance count"
+            Mode::Replicated { count } => {
+                // The extra instance of an update uses the first slot after the regular ones.
+                let count = u64::from(count);
+                if slot.index > count || (slot.index == count && !self.allows_extra_instance(spec)) {
+                    return Err("the slot exceeds the service's instance count".into());
+                }
+                if spec.pinned {
+                    return self.pinning_objection(slot, node).map_or(Ok(()), |why| Err(why.into()));
+                }
+                self.check_further_placement(held, node)
             }
-            Mode::Replicated { .. } if service.spec.pinned => {
-                return self.pinning_objection(slot, target.node).map_or(Ok(()), |why| Err(why.into()));
+            Mode::Everywhere => {
+                if slot.index != node.0 {
+                    return Err("the slot belongs to another node".into());
+                }
+                self.check_further_placement(held, node)
             }
-            Mode::Everywhere if slot.index != target.node.0 => "the slot belongs to another node",
-            Mode::Replicated { .. } | Mode::Everywhere if held.iter().any(|p| p.node == target.node) => {
-                "the slot is already placed on that node"
-            }
-            Mode::Replicated { .. } | Mode::Everywhere
-                if held.iter().any(|p| p.generation.0 == self.revision.0) =>
-            {
-                "the slot was already placed by this plan"
-            }
-            Mode::Exclusive | Mode::Job | Mode::Replicated { .. } | Mode::Everywhere => return Ok(()),
-        };
-        Err(refused.into())
+        }
+    }
+
+    /// The placements of a slot must differ in their nodes, and in their generations, which are the revisions that made them.
+    fn check_further_placement(&self, held: &[Placement], node: NodeId) -> StepResult {
+        if held.iter().any(|placement| placement.node == node) {
+            return Err("the slot is already placed on that node".into());
+        }
+        if held.iter().any(|placement| placement.generation.0 == self.revision.0) {
+            return Err("the slot was already placed by this plan".into());
+        }
+        Ok(())
     }
 
     /// Returns the revision that identifies the service spec that a new instance runs.
     fn current_spec_revision(&self, service: &ServiceName) -> Revision {
-        let service =
-            self.services.get(service).filter(|_| self.has_features(features::LEVEL_4_TASK_OPTIONS));
-        service.map_or(Revision(0), |service| service.made())
+        if !self.has_features(features::LEVEL_4_TASK_OPTIONS) {
+            return Revision(0);
+        }
+        self.services.get(service).map_or(Revision(0), |service| service.made())
     }
 
     /// The instance that a new placement in this slot replaces. That is still the old one if a replacement moves during its trial.
     fn replaced_in(&self, slot: &SlotId) -> Option<&Placement> {
         let entry = self.slots.get(slot)?;
-        let keeps_old = self.has_features(features::LEVEL_19_PROVEN_UPDATES);
+        if !self.has_features(features::LEVEL_19_PROVEN_UPDATES) {
+            return entry.current();
+        }
         let oldest_active = entry.placements.iter().find(|placement| placement.phase == Phase::Active);
-        if keeps_old { oldest_active.or(entry.current()) } else { entry.current() }
+        oldest_active.or(entry.current())
     }
 
     fn place(&mut self, slot: &SlotId, target: Target, reason: &str, events: &mut Vec<Event>) {
-        let observed = Observed { state: InstanceState::Placed, since: self.now, restarts: 0, message: None };
         let service = self.services.get(&slot.service);
-        let fallback = service.and_then(|s| self.fallback_for(s, slot).and(s.progress.fallback));
-        let is_extra = service.is_some_and(|s| self.allows_extra_instance(&s.spec)) && !self.wants(slot);
+        // The revision of the previous version, if the instance has to run that one.
+        let fallback = match service {
+            Some(service) if self.fallback_for(service, slot).is_some() => service.progress.fallback,
+            _ => None,
+        };
+        let is_extra =
+            service.is_some_and(|service| self.allows_extra_instance(&service.spec)) && !self.wants(slot);
         let ports = self.free_ports(slot, target.node).unwrap_or_default();
         if fallback.is_none() {
             self.limit_fallback(&slot.service);
         }
+
+        let observed = Observed { state: InstanceState::Placed, since: self.now, restarts: 0, message: None };
         let placement = Placement {
             node: target.node,
             session: target.session,
@@ -249,12 +306,16 @@ impl State {
         entry.placements.push(placement);
         entry.requested_node = None;
         entry.vacant_since = None;
-        let version = fallback.map(|made| format!(" with the previous version (revision {made})"));
+
         let host = self.name_of(target.node);
-        let version = version.unwrap_or_default();
+        let version = match fallback {
+            Some(made) => format!(" with the previous version (revision {made})"),
+            None => String::new(),
+        };
         let message = format!("instance {slot} was placed on {host}{version}: {reason}");
         let event = self.instance_event(EventKind::InstancePlaced, slot, target.node, message);
         events.push(event.with("generation", self.revision).with("reason", reason));
+
         self.begin_attempt(slot, target.node);
         self.pin_member(slot, target.node);
         self.pin_instance(slot, target.node, events);
@@ -285,37 +346,38 @@ impl State {
         if let Some(why) = self.min_ready_obstacle(slot, generation, self.now) {
             return Err(why.into());
         }
+
         let node = placement.node;
-        let was = placement.phase;
-        let since = match was {
-            Phase::Revoking { since, target: old } if old == target => {
-                let _ = since;
-                return Ok(());
-            }
+        let since = match placement.phase {
+            Phase::Revoking { target: old, .. } if old == target => return Ok(()),
+            // Only the target changes; the stop has already begun.
             Phase::Revoking { since, .. } => since,
             Phase::Active | Phase::Orphaned { .. } => self.now,
         };
-        self.edit_placement(slot, generation, |p| {
-            p.phase = Phase::Revoking { target, since };
+        self.edit_placement(slot, generation, |placement| {
+            placement.phase = Phase::Revoking { target, since };
             // The reason for the move becomes the reason of the placement on the target.
-            reason.clone_into(&mut p.reason);
+            reason.clone_into(&mut placement.reason);
         });
+
+        let host = self.name_of(node);
         let message = match target {
-            Some(t) if t.node == node => {
-                format!("instance {slot} is restarting on {}: {reason}", self.name_of(node))
+            Some(target) if target.node == node => {
+                format!("instance {slot} is restarting on {host}: {reason}")
             }
-            Some(t) => format!(
-                "instance {slot} is moving from {} to {}: {reason}",
-                self.name_of(node),
-                self.name_of(t.node)
-            ),
-            None => format!("instance {slot} is being stopped on {}: {reason}", self.name_of(node)),
+            Some(target) => {
+                format!("instance {slot} is moving from {host} to {}: {reason}", self.name_of(target.node))
+            }
+            None => format!("instance {slot} is being stopped on {host}: {reason}"),
         };
-        let event = self.instance_event(EventKind::InstanceRevoked, slot, node, message);
-        let event = event.with("generation", generation).with("reason", reason);
-        events.push(
-            target.into_iter().fold(event, |event, target| event.with("to", self.name_of(target.node))),
-        );
+        let mut event = self
+            .instance_event(EventKind::InstanceRevoked, slot, node, message)
+            .with("generation", generation)
+            .with("reason", reason);
+        if let Some(target) = target {
+            event = event.with("to", self.name_of(target.node));
+        }
+        events.push(event);
         Ok(())
     }
 
@@ -331,19 +393,28 @@ impl State {
             return Err("an exclusive slot has at most one placement".into());
         }
         self.held(slot, generation)?;
+
         // Checked for all replacements at once, so that a refused step changes nothing.
-        let stops = |id: &SlotId, p: &Placement| id == slot && p.generation != generation;
+        let stops = |id: &SlotId, placement: &Placement| id == slot && placement.generation != generation;
         if let Some(why) = self.min_ready_obstacle_to(&slot.service, stops, self.now) {
             return Err(why.into());
         }
-        let others: Vec<_> = self.slots.get(slot).map_or_else(Vec::new, |s| {
-            s.placements.iter().map(|p| p.generation).filter(|g| *g != generation).collect()
-        });
+
+        let placements = self.slots.get(slot).map_or(&[][..], |entry| &entry.placements);
+        let others: Vec<Generation> = placements
+            .iter()
+            .map(|placement| placement.generation)
+            .filter(|other| *other != generation)
+            .collect();
         for other in others {
             self.revoke(slot, other, None, reason, events)?;
         }
+
+        // The last placement of a slot is its current one.
         if let Some(entry) = self.slots.get_mut(slot) {
-            entry.placements.sort_by_key(|p| (p.generation == generation, p.generation));
+            entry
+                .placements
+                .sort_by_key(|placement| (placement.generation == generation, placement.generation));
         }
         Ok(())
     }
@@ -361,6 +432,7 @@ impl State {
         if self.is_pinned(&slot.service) {
             return self.move_pinned(slot, to, events);
         }
+
         let entry = self.slots.get(slot).ok_or_else(|| Refusal::NoSuchInstance(slot.clone()))?.clone();
         let target = match to {
             None => None,
@@ -369,18 +441,25 @@ impl State {
                 Some(Target { node: node.id, session: node.session })
             }
         };
-        let current = entry.current().filter(|p| p.session.is_some());
-        if current.is_some_and(|p| Some(p.node) == to) {
+        let current = entry.current().filter(|placement| placement.session.is_some());
+        if current.is_some_and(|placement| Some(placement.node) == to) {
             return Ok(Effect::NONE);
         }
+
         self.slots.insert(slot.clone(), Slot { requested_node: to, ..entry.clone() });
         // A non-exclusive instance gets its replacement first, which the scheduler places when it sees `requested_node`.
-        if let Some(placement) = current.filter(|_| self.is_exclusive(&slot.service)) {
+        if let Some(placement) = current
+            && self.is_exclusive(&slot.service)
+        {
             let revoked = self.revoke(slot, placement.generation, target, "an operator asked for it", events);
             debug_assert!(revoked.is_ok(), "the placement was read from the slot");
         }
-        let whither = to.map_or_else(|| "elsewhere".to_owned(), |id| format!("to {}", self.name_of(id)));
-        let message = format!("instance {slot} was requested to move {whither}");
+
+        let destination = match to {
+            Some(node) => format!("to {}", self.name_of(node)),
+            None => "elsewhere".to_owned(),
+        };
+        let message = format!("instance {slot} was requested to move {destination}");
         let event = self.service_event(EventKind::MoveRequested, &slot.service, message);
         events.push(Event { instance: Some(slot.clone()), ..event });
         Ok(Effect::TOPOLOGY)
@@ -396,25 +475,35 @@ impl State {
         generation: Generation,
         edit: impl FnOnce(&mut Placement),
     ) {
-        let placements = self.slots.get_mut(slot).map(|s| &mut s.placements);
-        if let Some(p) = placements.and_then(|all| all.iter_mut().find(|p| p.generation == generation)) {
-            edit(p);
+        if let Some(entry) = self.slots.get_mut(slot)
+            && let Some(placement) =
+                entry.placements.iter_mut().find(|placement| placement.generation == generation)
+        {
+            edit(placement);
         }
     }
 
     /// Removes a placement, and also its slot if that holds no state worth keeping.
     pub(super) fn forget_placement(&mut self, slot: &SlotId, generation: Generation) {
-        let wanted = self.wants(slot);
-        let now = self.now;
+        let is_wanted = self.wants(slot);
         let Some(entry) = self.slots.get_mut(slot) else { return };
-        entry.placements.retain(|p| p.generation != generation);
-        if entry.placements.is_empty() && wanted {
-            entry.vacant_since = entry.vacant_since.or(Some(now));
+        entry.placements.retain(|placement| placement.generation != generation);
+
+        let is_vacant = entry.placements.is_empty();
+        if is_vacant && is_wanted && entry.vacant_since.is_none() {
+            entry.vacant_since = Some(self.now);
         }
-        if entry.is_blank() || (entry.placements.is_empty() && !wanted) {
+        if entry.is_blank() || (is_vacant && !is_wanted) {
             self.slots.remove(slot);
         }
     }
+}
+
+fn check_enforcement(spec: &ServiceSpec, session: &Session) -> StepResult {
+    if !spec.is_enforced_by(session.enforcement) {
+        return Err("the node has no kernel enforcement of its lease".into());
+    }
+    Ok(())
 }
 
 /// Returns the target on which an action places its slot immediately.

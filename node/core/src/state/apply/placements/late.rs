@@ -9,7 +9,7 @@ use crate::event::Event;
 use crate::id::{Generation, Revision, SlotId};
 use crate::plan::{Action, ActionKind, Plan, Target};
 use crate::scheduler::{Occupancy, carriers, is_mass_failure, named_by};
-use crate::state::slot::{InstanceState, Slot};
+use crate::state::slot::{InstanceState, Placement, Slot};
 use crate::state::{State, features};
 
 impl State {
@@ -22,22 +22,24 @@ impl State {
         {
             return false;
         }
+
         let mut occupancy = self.occupancy_of_targets(plan, destination);
-        let mut is_of_use = false;
+        let mut has_run_any = false;
         let mut left_out = BTreeSet::new();
         for action in &plan.actions {
             // A step depends on the earlier steps for the same slot.
             let holds = !left_out.contains(&action.slot) && self.still_holds(action, plan.base, &occupancy);
             if holds && self.run_action(action, &mut occupancy, events).is_ok() {
-                is_of_use = true;
+                has_run_any = true;
             } else {
                 left_out.insert(&action.slot);
             }
         }
-        if is_of_use {
+
+        if has_run_any {
             self.finish_removals(events);
         }
-        is_of_use
+        has_run_any
     }
 
     /// Returns the applicable part of the plan that accompanies the loss of a host. Its assignments are always kept and
@@ -53,13 +55,17 @@ impl State {
 
     /// Whether none of the step's inputs has changed since `base`, and its target can take the instance after the earlier steps.
     fn still_holds(&self, action: &Action, base: Revision, occupancy: &Occupancy) -> bool {
-        let slot = self.slots.get(&action.slot);
-        let target = destination(&action.kind);
-        let mut nodes = slot.into_iter().flat_map(carriers).chain(target.map(|target| target.node));
-        !self.depends_on_cluster(action)
-            && named_by(self, &action.slot.service).into_iter().all(|name| self.spares_service(name, base))
-            && nodes.all(|node| self.spares_node(node, base))
-            && self.would_arrive(action, occupancy)
+        if self.depends_on_cluster(action) {
+            return false;
+        }
+
+        let services = named_by(self, &action.slot.service);
+        let current_nodes = self.slots.get(&action.slot).into_iter().flat_map(carriers);
+        let target_node = destination(&action.kind).map(|target| target.node);
+        let are_inputs_unchanged = services.into_iter().all(|name| self.spares_service(name, base))
+            && current_nodes.chain(target_node).all(|node| self.spares_node(node, base));
+
+        are_inputs_unchanged && self.would_arrive(action, occupancy)
     }
 
     /// Whether a step depends on the whole cluster, so that any change may invalidate it. This applies to a preemption, to the
@@ -70,14 +76,17 @@ impl State {
         let current = slot.and_then(Slot::current);
         match action.kind {
             ActionKind::Revoke { generation, target: None } => {
-                let node = slot.and_then(|slot| slot.placement(generation)).map(|p| p.node);
-                let is_drained =
-                    node.and_then(|node| self.nodes.get(&node)).is_some_and(|n| n.drain.is_some());
-                let has_successor = current.is_some_and(|p| p.generation != generation && p.is_running());
+                let placement = slot.and_then(|slot| slot.placement(generation));
+                let node = placement.and_then(|placement| self.nodes.get(&placement.node));
+                let is_drained = node.is_some_and(|node| node.drain.is_some());
+                let has_successor =
+                    current.is_some_and(|current| current.generation != generation && current.is_running());
+                // Any other stop of a wanted instance is treated as a preemption.
                 self.wants(&action.slot) && !is_drained && !has_successor
             }
             ActionKind::Assign(_) => {
-                current.is_some_and(|p| p.session.is_none()) && is_mass_failure(self, self.now)
+                let replaces_lost = current.is_some_and(|current| current.session.is_none());
+                replaces_lost && is_mass_failure(self, self.now)
             }
             ActionKind::Revoke { generation, target: Some(_) } => {
                 self.is_needed_by_rollout(&action.slot, generation)
@@ -89,23 +98,29 @@ impl State {
     /// Whether a rollout would restart this running instance while `max_parallel` or more other instances are already down.
     fn is_needed_by_rollout(&self, id: &SlotId, generation: Generation) -> bool {
         let Some(service) = self.services.get(&id.service) else { return false };
-        let here = self.slots.get(id).and_then(|slot| slot.placement(generation));
-        if !here.is_some_and(|p| p.is_running() && service.is_outdated(p)) {
+        let Some(placement) = self.slots.get(id).and_then(|slot| slot.placement(generation)) else {
+            return false;
+        };
+        if !placement.is_running() || !service.is_outdated(placement) {
             return false;
         }
+
+        let is_down = |other: &&Placement| {
+            other.session.is_some() && !other.is_running() && other.observed.state != InstanceState::Stopped
+        };
         let others = self.slots_of(&id.service).filter(|(other, _)| *other != id);
-        let down = others
-            .filter_map(|(_, slot)| slot.current())
-            .filter(|p| p.session.is_some() && !p.is_running() && p.observed.state != InstanceState::Stopped);
-        let most = usize::try_from(service.spec.update.max_parallel).unwrap_or(usize::MAX);
-        down.count() >= most
+        let down = others.filter_map(|(_, slot)| slot.current()).filter(is_down).count();
+        let max_parallel = usize::try_from(service.spec.update.max_parallel).unwrap_or(usize::MAX);
+        down >= max_parallel
     }
 
     /// Whether the target of a move can take the instance, so that nothing is stopped for a move that cannot finish. The move
     /// may depend on an earlier step that was skipped.
     fn would_arrive(&self, action: &Action, occupancy: &Occupancy) -> bool {
         let ActionKind::Revoke { generation, target: Some(target) } = action.kind else { return true };
-        let from = self.slots.get(&action.slot).and_then(|slot| slot.placement(generation)).map(|p| p.node);
+        let placement = self.slots.get(&action.slot).and_then(|slot| slot.placement(generation));
+        let from = placement.map(|placement| placement.node);
+        // A restart in place adds no load to the node.
         from == Some(target.node) || self.check_fit(&action.slot, target, from, occupancy).is_ok()
     }
 }

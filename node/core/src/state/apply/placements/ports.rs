@@ -19,10 +19,16 @@ impl State {
         if spec.automatic_ports().next().is_none() {
             return Some(AssignedPorts::new());
         }
+
+        let mut sum = 0_u64;
+        for (term, factor) in [self.revision.0, node.0, slot.index].into_iter().zip(FACTORS) {
+            sum = sum.wrapping_add(term.wrapping_mul(factor));
+        }
+        let range_size = u64::try_from(AUTOMATIC_PORTS.len()).ok()?;
+        let start = usize::try_from(sum % range_size).ok()?;
+
+        // The search wraps around at the end of the range.
         let taken = self.taken_ports(node);
-        let terms = [self.revision.0, node.0, slot.index].into_iter().zip(FACTORS);
-        let sum = terms.fold(0_u64, |sum, (term, factor)| sum.wrapping_add(term.wrapping_mul(factor)));
-        let start = usize::try_from(sum % u64::try_from(AUTOMATIC_PORTS.len()).ok()?).ok()?;
         let candidates = AUTOMATIC_PORTS.skip(start).chain(AUTOMATIC_PORTS.take(start));
         let mut free = candidates.filter(|port| !taken.contains(port));
         spec.automatic_ports().map(|(name, _)| Some((name.to_owned(), free.next()?))).collect()
@@ -44,9 +50,11 @@ impl State {
         if fixed.is_empty() {
             return None;
         }
+
         self.slots.iter().find_map(|(id, slot)| {
             let mut assigned = slot.placements.iter().flat_map(|placement| placement.ports.values());
-            Some((id, *assigned.find(|port| fixed.contains(port))?))
+            let port = assigned.find(|port| fixed.contains(port))?;
+            Some((id, *port))
         })
     }
 }

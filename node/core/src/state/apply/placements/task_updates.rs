@@ -17,15 +17,14 @@ impl State {
         let placement = self.held(slot, generation)?;
         let tasks = self.tasks_to_update(slot, placement).ok_or("all of its tasks must restart")?;
         let keeps_clients =
-            placement.is_running() || placement.update.as_ref().is_some_and(|it| it.keeps_clients);
+            placement.is_running() || placement.update.as_ref().is_some_and(|update| update.keeps_clients);
         let node = placement.node;
 
         let names: Vec<&str> = tasks.iter().map(TaskName::as_str).collect();
         let message = format!("restarting only {}", names.join(", "));
         let text = format!("instance {slot} is being updated on {}: {message}", self.name_of(node));
-        events.push(
-            self.instance_event(EventKind::InstanceChanged, slot, node, text).with("generation", generation),
-        );
+        let event = self.instance_event(EventKind::InstanceChanged, slot, node, text);
+        events.push(event.with("generation", generation));
 
         let now = self.now;
         let made = self.current_spec_revision(&slot.service);
@@ -39,6 +38,7 @@ impl State {
             placement.on_trial = true;
             placement.update = Some(Box::new(update));
         });
+
         self.observed = self.revision;
         self.limit_fallback(&slot.service);
         self.evaluate_needs_of(&slot.service, events);

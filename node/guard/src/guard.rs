@@ -49,6 +49,7 @@ use muster_core::id::BootId;
 use muster_core::time::HostInstant;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::sys::socket::{SockFlag, accept4};
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
@@ -75,7 +76,7 @@ use resets::Resets;
 use session::Session;
 use shims::Shims;
 use suspension::Suspension;
-use tasks::Tasks;
+use tasks::{Task, Tasks};
 use watch::Watch;
 use watchdog::Watchdog;
 
@@ -166,10 +167,13 @@ impl Guard {
     /// yet, because this inspects exiting processes and removes their cgroups ([`crate::reaping`]).
     pub(crate) fn new(startup: Startup) -> Self {
         let Startup { options, boot, isolation, ordinary, locks, listener } = startup;
+
+        // The crash recovery file lists only shims and inits. Processes without a PID namespace can have survived those.
         let (crash_recovery, unclean, watchdog) = CrashRecovery::enter(&options.run_dir);
         let cgroups = Cgroups::find(&options.data_dir, crate::notify::is_wanted());
         leftovers::end(&options.data_dir, &cgroups);
         cgroups.remove();
+
         Self {
             cgroups,
             cgroup_remover: CgroupRemover::default(),
@@ -224,20 +228,18 @@ impl Guard {
             if self.inherited_end_due_ns().is_some() {
                 self.crash_recovery.send_due(now, &self.network);
             }
+
             if self.advance_shutdown(now) {
                 return Ok(());
             }
-            let stops = self
-                .stopping
-                .is_some()
-                .then(|| self.tasks.with_cleaners().any(tasks::Task::has_time_to_stop));
-            let lease = self.session.as_mut().map(|session| session.lease.remaining(now));
-            self.watchdog_ping.outlast(lease.unwrap_or_default());
-            self.watchdog_ping.beat(now.boottime_ns, stops);
+            self.ping_systemd(now);
             self.forget_gone_clients();
+
+            // Listing many descriptors takes time, so the timeout is computed afterwards.
             self.list_sources();
             let timeout = self.next_timeout(clock::now());
             self.watch.wait(timeout)?;
+
             // Check the lease before reading any input: a message that arrives after the expiry must have no effect.
             self.keep_lease(clock::now());
             let mut index = 0;
@@ -246,6 +248,19 @@ impl Guard {
                 index += 1;
             }
         }
+    }
+
+    /// Pings systemd's watchdog if that is due. A stopping guard asks for more time instead, while a task is within its grace period.
+    fn ping_systemd(&mut self, now: HostInstant) {
+        let has_time_to_stop = if self.stopping.is_some() {
+            Some(self.tasks.with_cleaners().any(Task::has_time_to_stop))
+        } else {
+            None
+        };
+        let remaining_lease = self.session.as_mut().map(|session| session.lease.remaining(now));
+
+        self.watchdog_ping.outlast(remaining_lease.unwrap_or_default());
+        self.watchdog_ping.beat(now.boottime_ns, has_time_to_stop);
     }
 
     /// The listening Unix socket.
@@ -258,6 +273,7 @@ impl Guard {
         for signal in [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
             mask.add(signal);
         }
+
         SigSet::all().thread_set_mask()?;
         self.signals = Some(SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?);
         Ok(())
@@ -278,8 +294,10 @@ impl Guard {
 
     /// Handles pending signals: SIGTERM and SIGINT stop the guard, SIGHUP upgrades it, and SIGCHLD reports an exit.
     pub(super) fn handle_signals(&mut self) {
-        while let Some(Ok(Some(signal))) = self.signals.as_ref().map(|signals| signals.read_signal()) {
-            match i32::try_from(signal.ssi_signo).map(Signal::try_from) {
+        while let Some(signals) = &self.signals
+            && let Ok(Some(info)) = signals.read_signal()
+        {
+            match i32::try_from(info.ssi_signo).map(Signal::try_from) {
                 Ok(Ok(Signal::SIGTERM | Signal::SIGINT)) => self.begin_to_stop(None, None),
                 Ok(Ok(Signal::SIGHUP)) => {
                     let exe = self.options.exe.clone();
@@ -296,87 +314,103 @@ impl Guard {
     /// of the loop, so it does not allocate while the phase stays valid.
     fn keep_lease(&mut self, now: HostInstant) {
         self.confirm_epoch(now);
+
         let agent_present = self.clients.iter().any(Client::is_agent);
         let Some(session) = &mut self.session else { return };
         let timers_are_old = session.send_due(now, agent_present, &self.network);
         if timers_are_old {
             self.arm_bound_shims(now);
         }
+
+        // The suspension can end the session, so the phase is read after it.
         self.advance_suspension(now);
         if self.phase(now) == LeasePhase::Killing {
             self.abandon_suspension(now);
             self.kill_bound(now);
         }
+
         self.report_phase(now);
     }
 
     /// The phase that clients see. A suspension lasts from the freeze to the thaw, and the lease is valid at both of its ends.
     fn phase(&mut self, now: HostInstant) -> LeasePhase {
-        match self.session.as_mut().map_or(LeasePhase::None, |session| session.phase(now)) {
+        let Some(session) = &mut self.session else { return LeasePhase::None };
+        match session.phase(now) {
             LeasePhase::Valid if self.suspension.is_some() => LeasePhase::Suspended,
             phase => phase,
         }
     }
 
+    /// Announces a change of the phase in the log and to the clients.
     fn report_phase(&mut self, now: HostInstant) {
         let phase = self.phase(now);
         let Some(session) = &mut self.session else { return };
-        let id = session.id();
         if session.told == phase {
             return;
         }
         session.told = phase;
+
+        let id = session.id();
         if matches!(phase, LeasePhase::Suspended | LeasePhase::Killing) {
             report!("session {id}: {phase:?}, last acks: {}", session.last_acks(now));
         } else {
             report!("session {id}: {phase:?}");
         }
         self.push(&Event::LeasePhase { session: id, phase });
+
+        // The crash recovery file holds the session's `Fenced` until the session has ended.
         self.renew_note();
     }
 
+    /// Reads the waiting datagrams, and then acts once on their combined effect.
     fn receive_from_voters(&mut self) {
         let Self { network, session, crash_recovery, .. } = self;
-        let mut renewed = false;
-        let mut kill = false;
-        let mut adopted = false;
-        let mut release = false;
+        let mut is_renewed = false;
+        let mut must_kill = false;
+        let mut voters_changed = false;
+        let mut is_release_requested = false;
         network.receive(|bytes, from| {
             crash_recovery.receive(bytes);
             if let Some(session) = session {
                 let effect = session.receive(bytes, from);
-                renewed |= effect.renewed;
-                kill |= effect.kill;
-                adopted |= effect.list_adopted || effect.targets_changed;
-                release |= effect.release;
+                is_renewed |= effect.renewed;
+                must_kill |= effect.kill;
+                voters_changed |= effect.list_adopted || effect.targets_changed;
+                is_release_requested |= effect.release;
             }
         });
-        if renewed {
+
+        if is_renewed {
             self.arm_bound_shims(clock::now());
         }
-        if kill {
+        if must_kill {
             self.keep_lease(clock::now());
         }
-        if adopted {
+        if voters_changed {
+            // After a crash, the next guard sends `Fenced` to the addresses in the crash recovery file.
             self.renew_note();
         }
-        if let (true, Some(session)) = (release, &mut self.session)
+
+        if is_release_requested
+            && let Some(session) = &mut self.session
             && !session.release
         {
             session.release = true;
-            let session = session.id();
-            report!("session {session}: the controller requested its release");
-            self.push(&Event::ReleaseRequested { session });
+            let id = session.id();
+            report!("session {id}: the controller requested its release");
+            self.push(&Event::ReleaseRequested { session: id });
         }
     }
 
+    /// Sets the kill timers for the current lease (R4). Only a resume re-arms a postponed timer (R29).
     fn arm_bound_shims(&mut self, now: HostInstant) {
-        let Some(timer_ns) = self.session.as_mut().and_then(|session| session.timer_boottime_ns(now)) else {
-            return;
-        };
+        let Some(session) = &mut self.session else { return };
+        let Some(timer_ns) = session.timer_boottime_ns(now) else { return };
+
         for shim in self.shims.bound().filter(|shim| !shim.dead && !shim.is_postponed()) {
             // If the shim has stopped reading its socket, its timer fires at the previous value.
-            if shim.arm(timer_ns, false).unwrap_or(false) {
+            let is_earlier = shim.arm(timer_ns, false).unwrap_or(false);
+            if is_earlier {
                 self.tasks.wake_inits(shim.number);
             }
         }
@@ -385,72 +419,91 @@ impl Guard {
     fn list_sources(&mut self) {
         let watch = &mut self.watch;
         watch.begin();
+
         // Acks arrive with every heartbeat, by default 20 times a second, so these sockets stay out of the epoll set.
         for socket in [&self.network.v4, &self.network.v6].into_iter().flatten() {
             watch.add_busy(socket.as_raw_fd(), Source::Network);
         }
         let signals = self.signals.as_ref().map_or(-1, |signals| signals.as_fd().as_raw_fd());
         watch.add(signals, false, Source::Signals);
+
         for task in self.tasks.with_cleaners() {
             watch.add(task.wire_fd(), false, Source::Wire(task.number));
             watch.add(task.pidfd_fd(), false, Source::TaskEnd(task.number));
-            task.freezer_fds().for_each(|fd| watch.add_urgent(fd, Source::Freezer(task.number)));
+            for fd in task.freezer_fds() {
+                watch.add_urgent(fd, Source::Freezer(task.number));
+            }
         }
         for shim in self.shims.all.iter().filter(|shim| !shim.dead) {
             watch.add(shim.wire.as_raw_fd(), false, Source::Shim(shim.number));
         }
+
         for client in &self.clients {
             watch.add(client.stream.as_raw_fd(), client.has_unsent(), Source::Client(client.number));
         }
         if self.clients.len() < CLIENTS_MAX {
             watch.add(self.listener.as_raw_fd(), false, Source::Listener);
         }
+
         watch.end();
     }
 
     /// Returns the time until the next scheduled action, or `None` if there is none.
     fn next_timeout(&mut self, now: HostInstant) -> Option<Duration> {
-        let mut next = self.suspension_due_in(now);
-        let mut sooner = |at: Option<Duration>| next = next.into_iter().chain(at).min();
-        if let Some(session) = &mut self.session {
-            let phase = session.phase(now);
-            sooner(session.lease.send_due_in(now));
-            if phase == LeasePhase::Valid {
-                sooner(session.lease.kill_at().map(|kill_at| kill_at.shortest_since(now)));
-            }
-            if phase == LeasePhase::Killing && !self.awaits_clean_up {
-                sooner(Some(KILL_POLL_INTERVAL));
-            }
+        let suspension_due_in = self.suspension_due_in(now);
+        let send_due_in = self.session.as_mut().and_then(|session| session.lease.send_due_in(now));
+        let kill_due_in = self.kill_due_in(now);
+
+        // No event reports the exit of a lost task.
+        let must_poll = self.stopping.is_some() || self.tasks.with_cleaners().any(Task::is_lost);
+        let poll_due_in = must_poll.then_some(KILL_POLL_INTERVAL);
+
+        let scheduled_in = self.next_scheduled_ns().map(|at_ns| clock::until(now, at_ns));
+        [suspension_due_in, send_due_in, kill_due_in, poll_due_in, scheduled_in].into_iter().flatten().min()
+    }
+
+    /// The time until killing must start (R4), or until its progress must be checked.
+    fn kill_due_in(&mut self, now: HostInstant) -> Option<Duration> {
+        let session = self.session.as_mut()?;
+        match session.phase(now) {
+            LeasePhase::Valid => session.lease.kill_at().map(|kill_at| kill_at.shortest_since(now)),
+            // A clean-up needs no polling: it has its own events and retry times.
+            LeasePhase::Killing if !self.awaits_clean_up => Some(KILL_POLL_INTERVAL),
+            _ => None,
         }
-        for task in self.tasks.with_cleaners().filter(|task| task.is_alive()) {
-            let at_ns = task.grace_ends_ns().into_iter().chain(task.kill_init_at_ns).min();
-            sooner(at_ns.map(|at_ns| clock::until(now, at_ns)));
-        }
-        sooner(self.tasks.next_timeout_ns().map(|at_ns| clock::until(now, at_ns)));
-        sooner(self.next_removal().map(|(due_ns, _)| clock::until(now, due_ns)));
-        sooner(self.inherited_end_due_ns().map(|at_ns| clock::until(now, at_ns)));
-        sooner(self.reload.as_ref().map(|reload| clock::until(now, reload.give_up_at_ns)));
-        sooner(self.stopping.as_ref().map(|_| KILL_POLL_INTERVAL));
-        sooner(self.resets.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
-        sooner(self.demotions_due_ns().map(|at_ns| clock::until(now, at_ns)));
-        sooner(self.watchdog.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
-        sooner(self.watchdog_ping.due_at_ns().map(|at_ns| clock::until(now, at_ns)));
-        sooner(self.tasks.with_cleaners().any(tasks::Task::is_lost).then_some(KILL_POLL_INTERVAL));
-        next
+    }
+
+    /// The earliest of the actions that are scheduled on `CLOCK_BOOTTIME`.
+    fn next_scheduled_ns(&self) -> Option<u64> {
+        let live_tasks = self.tasks.with_cleaners().filter(|task| task.is_alive());
+        let task_limits_ns = live_tasks.flat_map(|task| [task.grace_ends_ns(), task.kill_init_at_ns]);
+        let others_ns = [
+            self.tasks.next_timeout_ns(),
+            self.next_removal().map(|removal| removal.due_ns),
+            self.inherited_end_due_ns(),
+            self.reload.as_ref().map(|reload| reload.give_up_at_ns),
+            self.resets.due_at_ns(),
+            self.demotions_due_ns(),
+            self.watchdog.due_at_ns(),
+            self.watchdog_ping.due_at_ns(),
+        ];
+
+        task_limits_ns.chain(others_ns).flatten().min()
     }
 
     /// When to send the previous guard's `Fenced` next. `None` until all bound tasks have been cleaned up.
     fn inherited_end_due_ns(&self) -> Option<u64> {
-        self.crash_recovery.due_at_ns().filter(|_| !self.tasks.hold_a_lease())
+        let due_at_ns = self.crash_recovery.due_at_ns()?;
+        if self.tasks.hold_a_lease() {
+            return None;
+        }
+        Some(due_at_ns)
     }
 
     fn accept(&mut self) {
-        let Ok(fd) = nix::sys::socket::accept4(
-            self.listener.as_raw_fd(),
-            nix::sys::socket::SockFlag::SOCK_CLOEXEC | nix::sys::socket::SockFlag::SOCK_NONBLOCK,
-        ) else {
-            return;
-        };
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let Ok(fd) = accept4(self.listener.as_raw_fd(), flags) else { return };
+
         self.clients_made += 1;
         self.clients.push(Client::new(self.clients_made, kernel::inherited(fd).into()));
     }
@@ -458,6 +511,7 @@ impl Guard {
     fn forget_gone_clients(&mut self) {
         let agent_is_gone = self.clients.iter().any(|client| client.gone && client.came_as_agent());
         self.clients.retain(|client| !client.gone);
+
         if agent_is_gone {
             report!("the agent disconnected; tasks keep running and the lease is still renewed");
             // A release that was requested while the agent was connected may be stale. Stop the tasks only if the controller
@@ -480,22 +534,26 @@ impl Guard {
     }
 
     fn lease_status(&mut self, now: HostInstant) -> LeaseStatus {
+        let packet_filter = self.packet_filter.as_ref().map(|loaded| match loaded {
+            Ok(_) => Ok(()),
+            Err(error) => Err(format!("cannot load a BPF program: {error}")),
+        });
         let mut status = LeaseStatus {
             phase: self.phase(now),
             suspensions: self.suspension_status(now),
             without_suspension: self.slots_without_suspension(),
-            packet_filter: self.packet_filter.as_ref().map(|loaded| {
-                loaded.as_ref().map(drop).map_err(|error| format!("cannot load a BPF program: {error}"))
-            }),
+            packet_filter,
             realtime: self.realtime,
             demotion: self.demotions.latest(now),
             overflowed: self.network.overflowed,
             watchdog: self.watchdog.config().map(|config| config.device.display().to_string()),
             ..LeaseStatus::default()
         };
+
         if let Some(session) = &mut self.session {
             status.session = Some(session.id());
             status.remaining_ms = u64::try_from(session.lease.remaining(now).as_millis()).unwrap_or(u64::MAX);
+            // `u64::MAX` means that no renewal has been measured in this epoch.
             status.headroom_ms = if session.headroom_ms == u64::MAX { 0 } else { session.headroom_ms };
             status.membership = session.lease.list().membership.id;
             status.sent = session.sent;

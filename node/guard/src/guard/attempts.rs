@@ -54,32 +54,34 @@ impl Attempt {
         if self.succeeded.contains(&name) {
             return;
         }
+
+        // A task that was asked to stop has not succeeded, whatever its exit status (R23).
         let was_asked = task.doomed || matches!(task.state, TaskState::Stopping { .. });
-        let verdict = match (task.refusal.clone(), task.how.filter(|_| !was_asked)) {
+        let own_exit = if was_asked { None } else { task.how };
+        let verdict = match (task.refusal.clone(), own_exit) {
             (Some(Refusal::NoValidLease), _) | (None, None) => Verdict::Interrupted { task: name },
             (Some(refusal), _) => Verdict::Refused { task: name, refusal },
-            (None, Some(ExitHow::Code(0))) if !is_holder(task) => return self.succeeded.push(name),
+            (None, Some(ExitHow::Code(0))) if !task.is_holder() => return self.succeeded.push(name),
             (None, Some(how)) => Verdict::Exited { task: name, how, was_ready: task.is_ready },
         };
+
+        // Only the first event that ends the attempt counts.
         self.verdict.get_or_insert(verdict);
     }
 
     /// Stops its tasks together, and then the holders of their mounts, the newest first.
     fn stop_tasks(&self, tasks: &mut [Task], now_ns: u64) {
         let is_left = |task: &Task| task.is_alive() && self.has(&task.order);
-        let has_users = tasks.iter().any(|task| is_left(task) && !is_holder(task));
+        let has_users = tasks.iter().any(|task| is_left(task) && !task.is_holder());
         let newest = tasks.iter().filter(|task| is_left(task)).map(|task| task.number).max();
+
         for task in tasks.iter_mut().filter(|task| is_left(task)) {
-            let is_next = !is_holder(task) || (!has_users && Some(task.number) == newest);
+            let is_next = !task.is_holder() || (!has_users && Some(task.number) == newest);
             if is_next && !task.doomed && !matches!(task.state, TaskState::Stopping { .. }) {
                 task.stop(now_ns, task.order.spec.stop_grace_ms);
             }
         }
     }
-}
-
-fn is_holder(task: &Task) -> bool {
-    task.order.spec.release_signal.is_some()
 }
 
 impl Tasks {
@@ -91,15 +93,22 @@ impl Tasks {
     fn open_attempt(&mut self, order: &AttemptOrder, now_ns: u64) -> Result<usize, Refusal> {
         let known = self.attempts.iter().position(|attempt| attempt.slot == order.slot);
         let recorded = known.map(|index| self.attempts[index].generation);
-        if let Some(index) = known.filter(|_| recorded == Some(order.generation)) {
+        if let Some(index) = known
+            && recorded == Some(order.generation)
+        {
             return Ok(index);
         }
-        if let Some(revoked) = recorded.max(self.revoked_in(&order.slot)).filter(|g| *g >= order.generation) {
+
+        // The record of a later attempt has the effect of a revocation.
+        if let Some(revoked) = recorded.max(self.revoked_in(&order.slot))
+            && revoked >= order.generation
+        {
             return Err(Refusal::GenerationRevoked { revoked });
         }
         if let Some(task) = self.all.iter().find(|task| task.order.slot == order.slot && task.is_alive()) {
             return Err(Refusal::SlotBusy { running: task.order.generation });
         }
+
         self.attempts.retain(|attempt| attempt.slot != order.slot);
         if self.attempts.len() >= SLOTS_MAX {
             return Err(Refusal::TooMany { what: "jobs".to_owned(), limit: SLOTS_MAX as u64 });
@@ -121,7 +130,10 @@ impl Tasks {
         let index = self.open_attempt(&order, now_ns)?;
         let attempt = &mut self.attempts[index];
         attempt.check_deadline(now_ns);
-        attempt.verdict = attempt.verdict.take().or(order.verdict);
+        if attempt.verdict.is_none() {
+            attempt.verdict = order.verdict;
+        }
+
         let alive: Vec<&Task> =
             self.all.iter().filter(|task| task.is_alive() && attempt.has(&task.order)).collect();
         let ready = alive.iter().filter(|task| task.is_running() && task.is_ready);
@@ -143,6 +155,7 @@ impl Tasks {
             return Ok(());
         };
         attempt.check_deadline(now_ns);
+
         let is_spent = attempt.verdict.is_some() || attempt.started.contains(&order.task);
         if order.generation < attempt.generation || (attempt.has(order) && is_spent) {
             return Err(Refusal::Spent { generation: order.generation });
@@ -194,7 +207,8 @@ impl Tasks {
 
     /// The earliest time limit of an attempt in progress.
     pub(super) fn next_timeout_ns(&self) -> Option<u64> {
-        self.attempts.iter().filter(|attempt| attempt.verdict.is_none()).filter_map(|a| a.deadline_ns).min()
+        let in_progress = self.attempts.iter().filter(|attempt| attempt.verdict.is_none());
+        in_progress.filter_map(|attempt| attempt.deadline_ns).min()
     }
 
     /// Drops the record of a slot if it is revoked, which prevents further starts in its place.

@@ -36,18 +36,21 @@ impl Cgroups {
     /// cannot enable controllers for its children. Otherwise the tasks get a subdirectory that is named after the data directory,
     /// so that the next guard finds any leftovers.
     pub(crate) fn find(data_dir: &Path, delegated: bool) -> Self {
-        own_cgroup().map_or(Self { base: None, made: 0 }, |own| Self::below(own, data_dir, delegated))
+        match own_cgroup() {
+            Some(own) => Self::below(own, data_dir, delegated),
+            None => Self { base: None, made: 0 },
+        }
     }
 
     pub(super) fn below(own: PathBuf, data_dir: &Path, delegated: bool) -> Self {
-        let base = if delegated {
-            // The tasks' cgroups are still empty, as `offer_controllers` requires.
-            move_into_leaf(&own).map(|()| {
-                offer_controllers(&own);
-                own
-            })
-        } else {
+        let base = if !delegated {
             Some(own.join(format!("muster-{}", leftovers::name_of(data_dir))))
+        } else if move_into_leaf(&own).is_some() {
+            // The tasks' cgroups are still empty, as `offer_controllers` requires.
+            offer_controllers(&own);
+            Some(own)
+        } else {
+            None
         };
         Self { base, made: 0 }
     }
@@ -83,8 +86,15 @@ impl Cgroups {
             Err(error) if is_gone(&error) => return Ok(Vec::new()),
             entries => entries?,
         };
-        let is_task = |entry: &fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(b"task-");
-        entries.filter(|entry| entry.as_ref().map_or(true, is_task)).map(|entry| Ok(entry?.path())).collect()
+
+        let mut paths = Vec::new();
+        for entry in entries {
+            let entry = entry?;
+            if entry.file_name().as_encoded_bytes().starts_with(b"task-") {
+                paths.push(entry.path());
+            }
+        }
+        Ok(paths)
     }
 
     /// Creates the cgroup of a new task. The directory's name includes `name`.
@@ -95,6 +105,7 @@ impl Cgroups {
             offer_controllers(base);
         }
         make(base)?;
+
         // A cgroup that an earlier guard has left may still be frozen, so none is reused.
         let path = loop {
             self.made += 1;
@@ -126,18 +137,21 @@ impl Cgroup {
 
     /// Applies the task's memory and CPU limits. Returns a warning that lists those that could not be set.
     pub(crate) fn limit(&self, limits: &Limits) -> Option<String> {
-        let cpu = limits.cpu_max_percent.map(|percent| {
-            format!("{} {CPU_PERIOD_US}", u64::from(percent).saturating_mul(CPU_PERIOD_US / 100))
+        let memory_max = limits.memory_max_bytes.map(|bytes| bytes.to_string());
+        let cpu_max = limits.cpu_max_percent.map(|percent| {
+            let quota_us = u64::from(percent).saturating_mul(CPU_PERIOD_US / 100);
+            format!("{quota_us} {CPU_PERIOD_US}")
         });
-        let wanted = [
-            ("memory", "memory.max", limits.memory_max_bytes.map(|bytes| bytes.to_string())),
-            ("cpu", "cpu.max", cpu),
-        ];
-        let refused = wanted.into_iter().filter_map(|(controller, file, value)| {
-            let error = self.set(file, &value?).err()?;
-            Some(format!("{controller}_max is not enforced on this host: {file}: {error}"))
-        });
-        Some(refused.collect::<Vec<_>>().join("; ")).filter(|refused| !refused.is_empty())
+
+        let mut warnings = Vec::new();
+        for (controller, file, value) in [("memory", "memory.max", memory_max), ("cpu", "cpu.max", cpu_max)] {
+            let Some(value) = value else { continue };
+            if let Err(error) = self.set(file, &value) {
+                warnings.push(format!("{controller}_max is not enforced on this host: {file}: {error}"));
+            }
+        }
+
+        if warnings.is_empty() { None } else { Some(warnings.join("; ")) }
     }
 
     fn set(&self, file: &str, value: &str) -> io::Result<()> {

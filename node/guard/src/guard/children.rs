@@ -4,16 +4,18 @@ use std::os::fd::AsFd;
 
 use muster_core::time::HostInstant;
 use nix::errno::Errno;
+use nix::unistd::Pid;
 
 use super::Guard;
 use super::clean_up::Traces;
+use super::shims::Shim;
 use super::starting::refusal_of;
-use super::tasks::{Asked, Task};
+use super::tasks::Asked;
 use crate::clock;
 use crate::kernel;
 use crate::launch::Isolation;
 use crate::link::{self, FromInit, ToInit};
-use crate::protocol::{Event, ExitHow, LeasePhase, Refusal, Reply, TaskState};
+use crate::protocol::{Event, ExitHow, LeasePhase, Refusal, Reply, StartTask, TaskState};
 use crate::report::report;
 use crate::stray;
 
@@ -51,7 +53,7 @@ impl Guard {
         }
     }
 
-    fn handle_init_message(&mut self, number: u64, message: FromInit, pid: Option<nix::unistd::Pid>) {
+    fn handle_init_message(&mut self, number: u64, message: FromInit, pid: Option<Pid>) {
         match message {
             FromInit::Hello { notes, takes_deadline, takes_stop, takes_calls, has_reaper } => {
                 if let Some(task) = self.tasks.numbered(number) {
@@ -74,8 +76,8 @@ impl Guard {
             FromInit::Flushed => {}
             FromInit::Exec => {
                 if let Some(task) = self.tasks.numbered(number) {
-                    task.pid = pid.map_or(0, nix::unistd::Pid::as_raw);
-                    if task.order.spec.release_signal.is_some() {
+                    task.pid = pid.map_or(0, Pid::as_raw);
+                    if task.is_holder() {
                         // If the pidfd cannot be opened, the command is taken to have exited.
                         task.holder = pid.and_then(|pid| kernel::pidfd_open(pid).ok()).map(Into::into);
                     }
@@ -104,10 +106,12 @@ impl Guard {
     fn task_has_started(&mut self, number: u64) {
         // The start of a cleaner is not reported to clients.
         let Some(task) = self.tasks.numbered(number).filter(|task| task.cleans.is_none()) else { return };
+
         let pid = task.pid;
         if task.state == TaskState::Starting {
             task.state = if task.doomed { TaskState::Stopping { pid } } else { TaskState::Running { pid } };
         }
+
         let reply = Reply::Started { pid, notes: task.notes.clone() };
         let asked = task.started_for.take();
         let slot = task.order.slot.clone();
@@ -128,14 +132,17 @@ impl Guard {
     /// Handles an init that has killed its task at the deadline, just before the shim's timer. If the task was bound, the lease
     /// lapses even if acks have arrived since, because killing is irrevocable (R4).
     fn init_has_killed(&mut self, number: u64) {
+        let Some(task) = self.tasks.all.iter().find(|task| task.number == number) else { return };
         // A suspension has already dealt with a task that it killed, and may have ended since.
-        let is_it = |task: &&Task| task.number == number && task.is_bound() && !task.lapsed;
-        let Some(slot) = self.tasks.all.iter().find(is_it).map(|task| task.order.slot.clone()) else {
+        if !task.is_bound() || task.lapsed {
             return;
-        };
+        }
+
+        let slot = task.order.slot.clone();
         if self.suspension.is_some() {
             self.kill_lapsed(&slot);
         }
+
         if let Some(session) = &mut self.session {
             let now = clock::now();
             let left_ms = session.lease.remaining(now).as_millis();
@@ -152,15 +159,18 @@ impl Guard {
             self.receive_from_init(number);
         }
         self.tasks.record_end(number);
+
         let now_ns = clock::now().boottime_ns;
         let Some(task) = self.tasks.numbered(number) else { return };
         if task.await_release(now_ns) {
             // The holder may wait for suspended writes, which must not complete while its users can acknowledge them (V6).
             return self.tasks.end_users_of(number, now_ns);
         }
+
         // A cleaner has no PID namespace, so its processes survive if its init was killed.
         let was_cut_off = task.cleans.is_some() && task.how.is_none() && task.refusal.is_none();
-        if (self.isolation == Isolation::Nothing || was_cut_off) && !self.kill_strays() {
+        let may_have_strays = self.isolation == Isolation::Nothing || was_cut_off;
+        if may_have_strays && !self.kill_strays() {
             // Poll the task instead (`Task::is_lost`). The descriptors of an exited init are always ready, so the loop would spin.
             if let Some(task) = self.tasks.numbered(number) {
                 task.wire = None;
@@ -168,24 +178,40 @@ impl Guard {
             }
             return;
         }
-        let is_suspending = self.suspension.is_some();
+
         let Some(task) = self.tasks.numbered(number) else { return };
         if task.cleans.is_some() {
             return self.cleaner_ended(number);
         }
-        if !task.is_alive() || task.is_unclean() {
+        if !task.has_processes() {
             return;
         }
+
+        self.release_task_resources(number);
+        self.tasks.end_users_of(number, now_ns);
+        if !self.begin_removal(number) {
+            self.task_is_over(number);
+        }
+    }
+
+    /// Drops the descriptors, timeouts, cgroups and pending checks of a task whose processes have all exited.
+    fn release_task_resources(&mut self, number: u64) {
+        let Some(task) = self.tasks.numbered(number) else { return };
         task.wire = None;
         task.pidfd = None;
         task.init = None;
         task.kill_at_ns = None;
         task.kill_init_at_ns = None;
+
         // An init reports no exit status if it was killed with its shim.
-        task.lapsed |= is_suspending && task.is_bound() && task.how.is_none() && !task.doomed;
+        if self.suspension.is_some() && task.is_bound() && task.how.is_none() && !task.doomed {
+            task.lapsed = true;
+        }
         self.resets.adopt(task.forget_suspension());
+
         if let Some(cgroup) = task.cgroup.take() {
-            if let killed @ 1.. = cgroup.killed_for_memory() {
+            let killed = cgroup.killed_for_memory();
+            if killed > 0 {
                 let name = &task.order.task;
                 let slot = &task.order.slot;
                 report!("task {name} of {slot}: the kernel killed {killed} of its processes (out of memory)");
@@ -194,12 +220,9 @@ impl Guard {
             cgroup.kill();
             self.cgroup_remover.remove(&cgroup);
         }
+
         for (_, asked) in std::mem::take(&mut task.checks) {
             self.answer(Some(asked), Err(Refusal::NoSuchTask));
-        }
-        self.tasks.end_users_of(number, now_ns);
-        if !self.begin_removal(number) {
-            self.task_is_over(number);
         }
     }
 
@@ -211,94 +234,99 @@ impl Guard {
         let at_boottime_ns = clock::now().boottime_ns;
         task.state = TaskState::Exited { how, at_boottime_ns };
         task.traces = Traces::None;
-        let asked = task.started_for.take();
-        let refusal = task.refusal.take();
-        // A task inherited from the previous guard is not listed after its clean-up, like that guard's other tasks.
-        let is_inherited = task.order.spec.argv.is_empty();
-        let slot = task.order.slot.clone();
-        let generation = task.order.generation;
-        let name = task.order.task.clone();
-        let killed = task.killed.clone();
-        if let Some(killed) = &killed {
+
+        let StartTask { slot, task: name, generation, .. } = &task.order;
+        if let Some(killed) = &task.killed {
             report!("killed the remaining processes of task {name} of {slot}: {killed}");
         }
-        let out_of_memory = task.out_of_memory;
-        let lapsed = task.lapsed;
         let event = Event::TaskExited {
-            slot,
-            generation,
-            task: name,
+            slot: slot.clone(),
+            generation: *generation,
+            task: name.clone(),
             how,
             at_boottime_ns,
-            killed,
-            out_of_memory,
-            lapsed,
+            killed: task.killed.clone(),
+            out_of_memory: task.out_of_memory,
+            lapsed: task.lapsed,
         };
-        if asked.is_some() || is_inherited {
-            // A start request that is still pending means that the command never ran, so there is no exit to report later.
-            self.tasks.all.remove(index);
-        }
+
+        let asked = task.started_for.take();
+        let refusal = task.refusal.take();
         if asked.is_some() {
-            let cause = if lapsed { Refusal::NoValidLease } else { Refusal::KilledAtStart };
+            // A start request that is still pending means that the command never ran, so there is no exit to report later.
+            let cause = if task.lapsed { Refusal::NoValidLease } else { Refusal::KilledAtStart };
+            self.tasks.all.remove(index);
             self.answer(asked, Err(refusal.unwrap_or(cause)));
         } else {
+            // A task inherited from the previous guard is not listed after its clean-up, like that guard's other tasks.
+            let is_inherited = task.order.spec.argv.is_empty();
+            if is_inherited {
+                self.tasks.all.remove(index);
+            }
             self.push(&event);
         }
+
         self.renew_note();
         self.answer_revokes();
     }
 
     /// Enforces the tasks' timeouts and removes dead shims. Then advances job attempts, clean-ups, a release and an upgrade.
     pub(super) fn advance_tasks(&mut self, now: HostInstant) {
-        let mut late = Vec::new();
-        let mut hanging = Vec::new();
+        self.enforce_timeouts(now);
+
+        let lost: Vec<u64> =
+            self.tasks.with_cleaners().filter(|task| task.is_lost()).map(|task| task.number).collect();
+        for number in lost {
+            self.task_ended(number);
+        }
+
+        // A dead shim stays listed until its inits have exited too.
+        self.shims.all.retain_mut(|shim| {
+            let has_tasks =
+                self.tasks.with_cleaners().any(|task| task.shim == shim.number && task.has_processes());
+            !shim.dead || has_tasks || !shim.is_gone()
+        });
+
+        self.tasks.advance_attempts(now.boottime_ns);
+        self.start_due_cleaners(now);
+        self.advance_release(now);
+        self.advance_reload(now);
+    }
+
+    /// Kills the tasks whose grace period has expired, and the inits that have not exited in time.
+    fn enforce_timeouts(&mut self, now: HostInstant) {
+        let mut late_probes = Vec::new();
+        let mut hanging_cleaners = Vec::new();
         for task in self.tasks.with_cleaners_mut().filter(|task| task.is_alive()) {
-            if task.grace_ends_ns().is_some_and(|at| at <= now.boottime_ns) {
+            if task.grace_ends_ns().is_some_and(|at_ns| at_ns <= now.boottime_ns) {
                 task.kill_at_ns = None;
-                if task.is_path_probe() {
-                    late.extend(task.started_for.take());
-                } else {
+                if !task.is_path_probe() {
                     task.kill_init_at_ns = Some(now.boottime_ns + INIT_GRACE_NS);
+                } else if let Some(asked) = task.started_for.take() {
+                    late_probes.push(asked);
                 }
                 // The init flushes the log before it exits. If the send fails, `kill_init_at_ns` still applies.
                 let _retried_later = task.send(&ToInit::Kill);
             }
-            if task.kill_init_at_ns.is_some_and(|at| at <= now.boottime_ns) {
+
+            if task.kill_init_at_ns.is_some_and(|at_ns| at_ns <= now.boottime_ns) {
                 if task.cleans.is_some() {
                     task.kill_init_at_ns = None;
-                    hanging.push(task.number);
+                    hanging_cleaners.push(task.number);
                 } else {
                     task.kill_init();
                 }
             }
         }
+
         // Path probes and cleaners that are blocked on an unresponsive file system survive SIGKILL. Their inits wait for them to
         // exit; the guard does not.
-        for number in hanging {
+        for number in hanging_cleaners {
             self.cleaner_hangs(number);
         }
-        for asked in late {
+        for asked in late_probes {
             self.answer(Some(asked), Ok(Reply::Checked { how: None, output: String::new() }));
         }
-        for number in self
-            .tasks
-            .with_cleaners()
-            .filter(|task| task.is_lost())
-            .map(|task| task.number)
-            .collect::<Vec<_>>()
-        {
-            self.task_ended(number);
-        }
-        let tasks = &self.tasks;
-        self.shims.all.retain_mut(|shim| {
-            let mut under_it = tasks.with_cleaners().filter(|task| task.shim == shim.number);
-            let has_tasks = under_it.any(|task| task.is_alive() && !task.is_unclean());
-            !shim.dead || has_tasks || !shim.is_gone()
-        });
-        self.tasks.advance_attempts(now.boottime_ns);
-        self.start_due_cleaners(now);
-        self.advance_release(now);
-        self.advance_reload(now);
     }
 
     pub(super) fn answer_revokes(&mut self) {
@@ -351,10 +379,10 @@ impl Guard {
                 let asked = shim.confirm_to.take().map(|(client, request)| Asked { client, request });
                 // A shim without its socket is unusable, so kill it.
                 shim.kill();
-                let pidfd = kernel::pidfd_open(shim.pid());
-                if let Ok(pidfd) = pidfd {
+                if let Ok(pidfd) = kernel::pidfd_open(shim.pid()) {
                     let _dying = kernel::wait_readable(pidfd.as_fd(), 5);
                 }
+
                 self.check_children();
                 self.answer(asked, Err(Refusal::NoSuchTask));
             }
@@ -363,11 +391,14 @@ impl Guard {
 
     /// Kills orphans that were reparented to the guard, which happens without a PID namespace. Returns true if none is left.
     pub(super) fn kill_strays(&mut self) -> bool {
-        let mut known: Vec<nix::unistd::Pid> =
-            self.shims.all.iter().filter(|shim| !shim.dead).map(super::shims::Shim::pid).collect();
-        known.extend(self.reload.as_ref().map(super::Reload::pid));
-        known.extend(self.cgroup_remover.pid());
-        known.extend(self.options.log_writer.map(nix::unistd::Pid::from_raw));
-        stray::kill_descendants(&known)
+        let live_shims = self.shims.all.iter().filter(|shim| !shim.dead).map(Shim::pid);
+        let helpers = [
+            self.reload.as_ref().map(super::Reload::pid),
+            self.cgroup_remover.pid(),
+            self.options.log_writer.map(Pid::from_raw),
+        ];
+
+        let spared: Vec<Pid> = live_shims.chain(helpers.into_iter().flatten()).collect();
+        stray::kill_descendants(&spared)
     }
 }

@@ -68,19 +68,35 @@ pub(crate) struct Removal {
 impl Removal {
     /// When the next attempt is due, on `CLOCK_BOOTTIME`. `None` while one is running, and after the guard has given up.
     fn due_ns(&self, guard_stops: bool) -> Option<u64> {
-        let is_hurried = guard_stops && !self.is_last;
-        let is_over = self.cleaner.is_some() || self.given_up;
-        (!is_over).then_some(if is_hurried { 0 } else { self.again_at_ns })
+        if self.cleaner.is_some() || self.given_up {
+            return None;
+        }
+
+        // A stopping guard makes one last attempt, without waiting for the retry delay.
+        if guard_stops && !self.is_last {
+            return Some(0);
+        }
+        Some(self.again_at_ns)
     }
 
     /// Records a failed attempt, and schedules the next one with exponential backoff.
     fn pause(&mut self, now_ns: u64) {
         self.cleaner = None;
         self.given_up = self.is_last;
+
         let pause = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE).doubled(self.failures);
-        self.again_at_ns = now_ns.saturating_add(u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX));
+        let pause_ns = u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX);
+        self.again_at_ns = now_ns.saturating_add(pause_ns);
         self.failures = self.failures.saturating_add(1);
     }
+}
+
+/// The next attempt to clean up a task. Attempts are ordered by time, and then by task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct DueRemoval {
+    /// On `CLOCK_BOOTTIME`.
+    pub(super) due_ns: u64,
+    task_number: u64,
 }
 
 /// An entry of the crash recovery file: a task that the next guard must clean up.
@@ -97,6 +113,7 @@ impl Unclean {
         if !task.is_alive() || matches!(task.traces, Traces::None) || !task.may_leave_traces() {
             return None;
         }
+
         let TaskSpec { clean_up, watchdog, .. } = &task.order.spec;
         let spec = TaskSpec { clean_up: clean_up.clone(), watchdog: *watchdog, ..TaskSpec::default() };
         let order = StartTask { spec, ..task.order.clone() };
@@ -121,7 +138,7 @@ impl Task {
 
     /// Whether it may have set up kernel state. A holder that never reported readiness did not acquire its resource.
     fn may_leave_traces(&self) -> bool {
-        self.order.spec.release_signal.is_none() || self.is_ready || self.is_unclean()
+        !self.is_holder() || self.is_ready || self.is_unclean()
     }
 
     /// Whether the guard may exit without completing this task's clean-up.
@@ -131,79 +148,91 @@ impl Task {
 
     /// The latest failure of its clean-up command.
     pub(crate) fn clean_up_failure(&self) -> Option<&String> {
-        if let Traces::Removing(removal) = &self.traces { removal.failure.as_ref() } else { None }
+        let Traces::Removing(removal) = &self.traces else { return None };
+        removal.failure.as_ref()
     }
 
     /// Whether the clean-up of `other` must wait for this task. A slot's tasks are stopped and cleaned up in reverse start order,
     /// because a later task may use resources that an earlier one set up.
     fn goes_before(&self, other: &Self) -> bool {
         let is_later = self.order.slot == other.order.slot && self.number > other.number;
-        let is_ending = matches!(self.state, TaskState::Stopping { .. });
-        is_later && is_ending && self.clean_up_failure().is_none()
+        // A clean-up that has failed may never succeed, so it delays no other.
+        is_later && self.is_stopping() && self.clean_up_failure().is_none()
     }
 }
 
 impl Guard {
     /// Starts the clean-up of a task whose processes have all exited. Returns false if none is needed.
     pub(super) fn begin_removal(&mut self, number: u64) -> bool {
-        match self.tasks.numbered(number) {
-            Some(task) if matches!(task.traces, Traces::Left) && task.may_leave_traces() => {
-                task.traces = Traces::Removing(Removal::default());
-                task.state = TaskState::Stopping { pid: 0 };
-                self.start_due_cleaners(clock::now());
-                true
-            }
-            _ => false,
+        let Some(task) = self.tasks.numbered(number) else { return false };
+        let needs_clean_up = matches!(task.traces, Traces::Left) && task.may_leave_traces();
+        if !needs_clean_up {
+            return false;
         }
+
+        task.traces = Traces::Removing(Removal::default());
+        task.state = TaskState::Stopping { pid: 0 };
+        self.start_due_cleaners(clock::now());
+        true
     }
 
     /// Starts the cleaners that are due.
     pub(super) fn start_due_cleaners(&mut self, now: HostInstant) {
-        while let Some((due_ns, number)) = self.next_removal()
-            && due_ns <= now.boottime_ns
+        while let Some(next) = self.next_removal()
+            && next.due_ns <= now.boottime_ns
         {
-            self.start_cleaner(number);
+            self.start_cleaner(next.task_number);
         }
     }
 
-    /// Returns the time of the next clean-up attempt, on `CLOCK_BOOTTIME`, and the number of its task.
-    pub(super) fn next_removal(&self) -> Option<(u64, u64)> {
-        let due = |task: &Task| {
-            let Traces::Removing(removal) = &task.traces else { return None };
-            let due_ns = removal.due_ns(self.stopping.is_some())?;
-            let waits = self.tasks.all.iter().any(|other| other.goes_before(task));
-            (!waits).then_some((due_ns, task.number))
-        };
-        self.tasks.all.iter().filter_map(due).min()
+    /// Returns the earliest clean-up attempt that does not wait for another task.
+    pub(super) fn next_removal(&self) -> Option<DueRemoval> {
+        self.tasks.all.iter().filter_map(|task| self.due_removal_of(task)).min()
+    }
+
+    fn due_removal_of(&self, task: &Task) -> Option<DueRemoval> {
+        let Traces::Removing(removal) = &task.traces else { return None };
+        let due_ns = removal.due_ns(self.stopping.is_some())?;
+        if self.tasks.all.iter().any(|other| other.goes_before(task)) {
+            return None;
+        }
+        Some(DueRemoval { due_ns, task_number: task.number })
+    }
+
+    /// The clean-up in progress of the task with this number.
+    fn removal_mut(&mut self, number: u64) -> Option<&mut Removal> {
+        let task = self.tasks.numbered(number)?;
+        let Traces::Removing(removal) = &mut task.traces else { return None };
+        Some(removal)
     }
 
     fn start_cleaner(&mut self, number: u64) {
-        let is_last = self.stopping.is_some();
         let output = self.output_of_cleaner(number);
         let Some(task) = self.tasks.numbered(number) else { return };
         let Traces::Removing(removal) = &mut task.traces else { return };
-        removal.is_last = is_last;
+        removal.is_last = self.stopping.is_some();
+
         let CleanUp { argv, env, timeout_ms, of: _ } = task.order.spec.clean_up.clone().unwrap_or_default();
         let log = LogSpec { path: output.display().to_string(), max_bytes: OUTPUT_BYTES, keep: 0 };
         let spec = TaskSpec { argv, env, log: Some(log), ..TaskSpec::default() };
+        // The cleaner must also run after the lease has expired.
         let order =
             StartTask { binding: Binding::Free, stop_on_quorum_loss: false, spec, ..task.order.clone() };
+
         // Remove any output of the previous attempt or of an earlier guard.
         let _absent = std::fs::remove_file(&output);
-        match self.spawn(order, Isolation::Nothing) {
-            Ok(mut cleaner) => {
-                cleaner.cleans = Some(number);
-                let time_ns = timeout_ms.saturating_mul(1_000_000);
-                cleaner.kill_at_ns = Some(clock::now().boottime_ns.saturating_add(time_ns));
-                if let Some(Traces::Removing(removal)) =
-                    self.tasks.numbered(number).map(|task| &mut task.traces)
-                {
-                    removal.cleaner = Some(cleaner.number);
-                }
-                self.tasks.cleaners.push(cleaner);
-            }
-            Err(refusal) => self.removal_failed(number, &refusal.to_string()),
+        let mut cleaner = match self.spawn(order, Isolation::Nothing) {
+            Ok(cleaner) => cleaner,
+            Err(refusal) => return self.removal_failed(number, &refusal.to_string()),
+        };
+
+        let timeout_ns = timeout_ms.saturating_mul(1_000_000);
+        cleaner.cleans = Some(number);
+        cleaner.kill_at_ns = Some(clock::now().boottime_ns.saturating_add(timeout_ns));
+        if let Some(removal) = self.removal_mut(number) {
+            removal.cleaner = Some(cleaner.number);
         }
+        self.tasks.cleaners.push(cleaner);
     }
 
     /// The path of a cleaner's output. It is in the run directory, a tmpfs, so reading it never blocks the guard on a disk.
@@ -218,9 +247,10 @@ impl Guard {
             // The init may be stopped, and so unable to kill the command.
             cgroup.kill();
         }
-        let Some(number) = cleaner.cleans else { return };
-        self.report_failure(number, "it was killed but has not exited; it may be blocked on disk I/O");
-        if let Some(Traces::Removing(removal)) = self.tasks.numbered(number).map(|task| &mut task.traces) {
+
+        let Some(task_number) = cleaner.cleans else { return };
+        self.report_failure(task_number, "it was killed but has not exited; it may be blocked on disk I/O");
+        if let Some(removal) = self.removal_mut(task_number) {
             removal.given_up = true;
         }
     }
@@ -235,22 +265,38 @@ impl Guard {
             cgroup.kill();
             self.cgroup_remover.remove(cgroup);
         }
+
         if let Some(asked) = cleaner.started_for {
             return self.finish_path_probe(&cleaner, asked);
         }
-        let Some(number) = cleaner.cleans.filter(|_| !cleaner.is_path_probe()) else { return };
+        if cleaner.is_path_probe() {
+            // Its request was answered when it timed out.
+            return;
+        }
+        if let Some(task_number) = cleaner.cleans {
+            self.finish_removal_attempt(task_number, &cleaner);
+        }
+    }
+
+    /// Completes the clean-up of a task, or schedules another attempt, according to the result of its cleaner.
+    fn finish_removal_attempt(&mut self, number: u64, cleaner: &Task) {
         let output = self.output_of_cleaner(number);
         let output_line = last_line(&output);
         let _absent = std::fs::remove_file(&output);
+
         let clean_up = self.tasks.numbered(number).and_then(|task| task.order.spec.clean_up.as_ref());
-        let timeout_ms = clean_up.map_or(0, |clean_up| clean_up.timeout_ms);
         if clean_up.is_some_and(|clean_up| clean_up.argv != cleaner.order.spec.argv) {
             // The command was replaced during this attempt. Ignore the result, because the new command must succeed.
             return self.try_removal_now(number);
         }
-        let Some(reason) = failure_of(&cleaner, timeout_ms) else { return self.removal_succeeded(number) };
-        let output_line = output_line.map(|line| format!("; its last output line was: {line}"));
-        self.removal_failed(number, &format!("{reason}{}", output_line.unwrap_or_default()));
+
+        let timeout_ms = clean_up.map_or(0, |clean_up| clean_up.timeout_ms);
+        let Some(reason) = failure_of(cleaner, timeout_ms) else { return self.removal_succeeded(number) };
+        let reason = match output_line {
+            Some(line) => format!("{reason}; its last output line was: {line}"),
+            None => reason,
+        };
+        self.removal_failed(number, &reason);
     }
 
     /// Replaces a failing clean-up command, which could otherwise block the slot forever. See
@@ -263,25 +309,28 @@ impl Guard {
     ) -> Result<(), Refusal> {
         check_clean_up(&declared)?;
         let task = self.tasks.find(slot, name)?;
-        let (Traces::Removing(removal), Some(own)) = (&mut task.traces, &mut task.order.spec.clean_up) else {
-            return Ok(());
-        };
-        let is_same = (&own.argv, own.timeout_ms) == (&declared.argv, declared.timeout_ms);
-        if removal.failure.is_none() || is_same || own.of != declared.of {
+        let Traces::Removing(removal) = &mut task.traces else { return Ok(()) };
+        let Some(current) = &mut task.order.spec.clean_up else { return Ok(()) };
+
+        let is_unchanged = current.argv == declared.argv && current.timeout_ms == declared.timeout_ms;
+        if removal.failure.is_none() || is_unchanged || current.of != declared.of {
             return Ok(());
         }
+
         report!("task {name} of {slot}: its clean-up command is now '{}'", shown(&declared.argv.join(" ")));
-        own.argv = declared.argv;
-        own.timeout_ms = declared.timeout_ms;
+        current.argv = declared.argv;
+        current.timeout_ms = declared.timeout_ms;
         removal.failures = 0;
         removal.again_at_ns = 0;
+
+        // After a crash, the next guard takes the command from the crash recovery file.
         self.renew_note();
         self.start_due_cleaners(clock::now());
         Ok(())
     }
 
     fn try_removal_now(&mut self, number: u64) {
-        if let Some(Traces::Removing(removal)) = self.tasks.numbered(number).map(|task| &mut task.traces) {
+        if let Some(removal) = self.removal_mut(number) {
             removal.cleaner = None;
             removal.again_at_ns = 0;
             removal.is_last = false;
@@ -304,20 +353,27 @@ impl Guard {
 
     fn removal_failed(&mut self, number: u64, reason: &str) {
         self.report_failure(number, reason);
-        if let Some(Traces::Removing(removal)) = self.tasks.numbered(number).map(|task| &mut task.traces) {
+        if let Some(removal) = self.removal_mut(number) {
             removal.pause(clock::now().boottime_ns);
         }
     }
 
+    /// Records why a task's clean-up has failed, and logs that unless the previous attempt failed in the same way.
     fn report_failure(&mut self, number: u64, reason: &str) {
         let Some(task) = self.tasks.numbered(number) else { return };
-        let argv = task.order.spec.clean_up.as_ref().map(|clean_up| clean_up.argv.join(" "));
-        let argv = argv.unwrap_or_default();
-        let user = user_of_mount(&self.tasks.all, &argv).map(|user| format!("; {user}")).unwrap_or_default();
+        let command = match &task.order.spec.clean_up {
+            Some(clean_up) => clean_up.argv.join(" "),
+            None => String::new(),
+        };
+        let hint = match user_of_mount(&self.tasks.all, &command) {
+            Some(user) => format!("; {user}"),
+            None => String::new(),
+        };
         let failure = format!(
-            "the clean-up command '{}' failed: {reason}{user}. Until it exits with status 0 the task counts as running",
-            shown(&argv)
+            "the clean-up command '{}' failed: {reason}{hint}. Until it exits with status 0 the task counts as running",
+            shown(&command)
         );
+
         let Some(task) = self.tasks.numbered(number) else { return };
         let Traces::Removing(removal) = &mut task.traces else { return };
         if removal.failure.as_ref() != Some(&failure) {
@@ -329,29 +385,37 @@ impl Guard {
 
 /// Describes a running task that keeps a path named in `command` mounted. `umount` itself reports only that the target is busy.
 fn user_of_mount(tasks: &[Task], command: &str) -> Option<String> {
+    // The command may be a shell script, so quotes and operators also end a word.
     let ends_word = |c: char| c.is_whitespace() || "'\";&|()".contains(c);
     let words: Vec<&str> = command.split(ends_word).map(|word| word.trim_end_matches('/')).collect();
+    // The root directory would match every empty word.
     let is_named = |path: &&String| path.len() > 1 && words.contains(&path.trim_end_matches('/'));
-    tasks.iter().filter(|task| task.is_alive() && !task.is_unclean()).find_map(|task| {
-        let path = task.order.spec.mounts.iter().find(is_named)?;
-        let name = &task.order.task;
-        let slot = &task.order.slot;
-        Some(format!("task {name} of {slot} keeps {path} mounted while it runs (requires_mount)"))
-    })
+
+    for task in tasks.iter().filter(|task| task.has_processes()) {
+        if let Some(path) = task.order.spec.mounts.iter().find(is_named) {
+            let StartTask { task: name, slot, .. } = &task.order;
+            return Some(format!(
+                "task {name} of {slot} keeps {path} mounted while it runs (requires_mount)"
+            ));
+        }
+    }
+    None
 }
 
 /// Returns the reason why an exited cleaner failed, or `None` if it succeeded.
 fn failure_of(cleaner: &Task, timeout_ms: u64) -> Option<String> {
-    match (&cleaner.refusal, cleaner.how) {
-        (Some(refusal), _) => Some(refusal.to_string()),
-        (None, Some(ExitHow::Code(0))) => None,
-        // `kill_at_ns` is cleared when the timeout expires.
-        (None, _) if cleaner.kill_at_ns.is_none() => {
-            Some(format!("it did not exit within {timeout_ms} ms and was killed"))
-        }
-        (None, Some(ExitHow::Code(code))) => Some(format!("it exited with status {code}")),
-        (None, Some(ExitHow::Signal(signal))) => Some(format!("it was killed by signal {signal}")),
-        (None, None) => Some("it was killed".to_owned()),
+    if let Some(refusal) = &cleaner.refusal {
+        return Some(refusal.to_string());
+    }
+
+    // `kill_at_ns` is cleared when the timeout expires.
+    let has_timed_out = cleaner.kill_at_ns.is_none();
+    match cleaner.how {
+        Some(ExitHow::Code(0)) => None,
+        _ if has_timed_out => Some(format!("it did not exit within {timeout_ms} ms and was killed")),
+        Some(ExitHow::Code(code)) => Some(format!("it exited with status {code}")),
+        Some(ExitHow::Signal(signal)) => Some(format!("it was killed by signal {signal}")),
+        None => Some("it was killed".to_owned()),
     }
 }
 

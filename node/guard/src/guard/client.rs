@@ -35,6 +35,19 @@ pub(crate) struct Incoming {
     pub(crate) request: Result<crate::protocol::Request, Refusal>,
 }
 
+impl Incoming {
+    /// Returns `None` for a frame without an ID, which cannot be answered.
+    fn parse(frame: &[u8]) -> Option<Self> {
+        match serde_json::from_slice(frame) {
+            Ok(RequestFrame { id, request }) => Some(Self { id, request: Ok(request) }),
+            Err(error) => {
+                let OnlyId { id } = serde_json::from_slice(frame).ok()?;
+                Some(Self { id, request: Err(Refusal::UnknownRequest { reason: error.to_string() }) })
+            }
+        }
+    }
+}
+
 #[derive(Deserialize)]
 struct OnlyId {
     id: u64,
@@ -91,22 +104,18 @@ impl Client {
     fn requests(&mut self) -> Vec<Incoming> {
         let mut requests = Vec::new();
         loop {
-            match self.decoder.next_bytes() {
-                Ok(Some(frame)) => match serde_json::from_slice::<RequestFrame>(frame) {
-                    Ok(frame) => requests.push(Incoming { id: frame.id, request: Ok(frame.request) }),
-                    Err(error) => match serde_json::from_slice::<OnlyId>(frame) {
-                        Ok(OnlyId { id }) => {
-                            let refusal = Refusal::UnknownRequest { reason: error.to_string() };
-                            requests.push(Incoming { id, request: Err(refusal) });
-                        }
-                        Err(_) => self.gone = true,
-                    },
-                },
+            let frame = match self.decoder.next_bytes() {
+                Ok(Some(frame)) => frame,
                 Ok(None) => return requests,
                 Err(_) => {
                     self.gone = true;
                     return requests;
                 }
+            };
+
+            match Incoming::parse(frame) {
+                Some(incoming) => requests.push(incoming),
+                None => self.gone = true,
             }
         }
     }

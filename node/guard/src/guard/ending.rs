@@ -1,6 +1,6 @@
 //! Stops tasks when the lease expires, when the controller requests a release, and when the guard shuts down.
 
-use muster_core::id::SlotId;
+use muster_core::id::{Generation, SlotId};
 use muster_core::time::HostInstant;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +41,7 @@ impl Guard {
     /// Kills all tasks that depend on the lease, and the bound shims (R4). Runs in every iteration of the loop during the killing
     /// phase. Once everything bound has exited and been cleaned up, it advances the lease to the phase that sends `Fenced`.
     pub(super) fn kill_bound(&mut self, now: HostInstant) {
+        // The inits act before their shims are killed, because the chain of exits can block on locks (`timer_page.rs`).
         for task in self.tasks.all.iter_mut().filter(|task| task.is_alive() && task.ends_with_lease()) {
             task.kill(now.boottime_ns);
         }
@@ -50,6 +51,7 @@ impl Guard {
         if self.isolation == Isolation::Nothing {
             self.kill_strays();
         }
+
         self.check_children();
         if self.nothing_bound_is_left()
             && let Some(session) = &mut self.session
@@ -62,15 +64,17 @@ impl Guard {
     /// Whether all bound shims and inits have exited, each with its PID namespace, and all bound tasks have been cleaned up.
     fn nothing_bound_is_left(&mut self) -> bool {
         let shims_are_gone = self.shims.bound_are_gone();
-        let runs = |task: &Task| task.is_alive() && task.is_bound() && !task.is_unclean();
-        let tasks_are_gone = !self.tasks.all.iter().any(runs);
-        let nothing_runs =
-            nothing_runs(shims_are_gone, tasks_are_gone, self.isolation, || self.kill_strays());
-        if nothing_runs {
-            self.shims.all.retain(|shim| !shim.is_bound());
+        let tasks_are_gone = !self.tasks.all.iter().any(|task| task.is_bound() && task.has_processes());
+        if !nothing_runs(shims_are_gone, tasks_are_gone, self.isolation, || self.kill_strays()) {
+            self.awaits_clean_up = false;
+            return false;
         }
-        self.awaits_clean_up = nothing_runs && self.tasks.hold_a_lease();
-        nothing_runs && !self.awaits_clean_up
+
+        self.shims.all.retain(|shim| !shim.is_bound());
+
+        // No process is left, so a bound task that still counts as alive awaits its clean-up.
+        self.awaits_clean_up = self.tasks.hold_a_lease();
+        !self.awaits_clean_up
     }
 
     /// Gives up the lease, which kills all tasks that depend on it.
@@ -85,17 +89,18 @@ impl Guard {
     /// Handles a release that the controller has requested. If no agent is connected to do so, the guard stops the bound tasks
     /// gracefully and ends the session.
     pub(super) fn advance_release(&mut self, now: HostInstant) {
+        let Some(session) = &mut self.session else { return };
+        let is_releasing = session.release && session.phase(now) <= LeasePhase::Valid;
         // An agent that has just disconnected counts as present until `forget_gone_clients` has cleared any stale release request.
         let agent_present = self.clients.iter().any(super::Client::came_as_agent);
-        let releasing = self
-            .session
-            .as_mut()
-            .is_some_and(|session| session.release && session.phase(now) <= LeasePhase::Valid);
-        if agent_present || !releasing {
+        if agent_present || !is_releasing {
             return;
         }
+
         // A failing clean-up must not block the release of the other slots. The session then ends without `Fenced`.
-        if self.stop_in_order(now, None, |task| task.is_bound() && task.clean_up_failure().is_none()) {
+        let have_stopped =
+            self.stop_in_order(now, None, |task| task.is_bound() && task.clean_up_failure().is_none());
+        if have_stopped {
             self.end_session();
         }
     }
@@ -112,57 +117,94 @@ impl Guard {
 
     /// Advances a shutdown. Returns true when the guard may exit.
     pub(super) fn advance_shutdown(&mut self, now: HostInstant) -> bool {
-        let Some(grace_ms) = self.stopping.as_ref().map(|stopping| stopping.grace_ms) else { return false };
-        if !self.stop_in_order(now, grace_ms, |task| !task.order.spec.stops_last) {
-            self.tasks.all.iter_mut().for_each(|task| task.limit_writing(now.boottime_ns));
+        let Some(stopping) = &self.stopping else { return false };
+
+        // The lease is renewed while the tasks stop, so that they get their grace periods.
+        let have_stopped = self.stop_in_order(now, stopping.grace_ms, |task| !task.order.spec.stops_last);
+        if !have_stopped {
+            for task in &mut self.tasks.all {
+                task.limit_writing(now.boottime_ns);
+            }
             return false;
         }
         self.end_session();
+
         // The clean-up of any remaining task was given up. The crash recovery file passes it to the next guard, with the `Fenced` message.
-        let unclean = self.tasks.all.iter().find(|task| task.is_alive() && task.is_bound());
-        let unclean = unclean.map(|task| task.order.generation);
+        let unclean_task = self.tasks.all.iter().find(|task| task.is_alive() && task.is_bound());
+        let unclean_generation = unclean_task.map(|task| task.order.generation);
         let is_session_ended =
             self.session.as_mut().is_none_or(|session| session.phase(now) == LeasePhase::Ended);
+        let awaits_voters = !is_session_ended && unclean_generation.is_none();
+
         let Some(stopping) = &mut self.stopping else { return false };
         let give_up_at_ns = *stopping.give_up_at_ns.get_or_insert(now.boottime_ns + FENCED_FOR_NS);
-        if !is_session_ended && unclean.is_none() && now.boottime_ns < give_up_at_ns {
+        if awaits_voters && now.boottime_ns < give_up_at_ns {
             return false;
         }
+
+        // Only the tasks that stop last are left, such as the voter process (R28).
         if !self.stop_in_order(now, Some(0), |_| true) {
             return false;
         }
-        if unclean.is_some() {
+
+        self.finish_shutdown(unclean_generation);
+        true
+    }
+
+    /// The last steps before the guard exits. `unclean_generation` is that of a bound task whose clean-up was given up.
+    fn finish_shutdown(&mut self, unclean_generation: Option<Generation>) {
+        if unclean_generation.is_some() {
             report!(
                 "exiting without notifying the voters: the next guard on this host continues the clean-up"
             );
         }
-        let asked = self.stopping.as_mut().and_then(|stopping| stopping.asked.take());
         self.disarm_watchdog();
-        self.answer(asked, unclean.map_or(Ok(Reply::Ok), |running| Err(Refusal::SlotBusy { running })));
+
+        let asked = self.stopping.as_mut().and_then(|stopping| stopping.asked.take());
+        let outcome = match unclean_generation {
+            Some(running) => Err(Refusal::SlotBusy { running }),
+            None => Ok(Reply::Ok),
+        };
+        self.answer(asked, outcome);
+
         for shim in &self.shims.all {
             shim.kill();
         }
         self.renew_note();
+
+        // Removing a cgroup can busy-wait for a thread of lower priority (`reaping.rs`).
         priority::leave_realtime();
         self.cgroups.remove();
-        true
     }
 
     /// Gracefully stops the tasks that `which` selects, in reverse start order within each slot. Returns true when none is left,
     /// except those whose clean-up was given up.
     fn stop_in_order(&mut self, now: HostInstant, grace_ms: Option<u64>, which: fn(&Task) -> bool) -> bool {
-        let alive = |task: &&Task| task.is_alive() && !task.is_given_up() && which(task);
-        let slots: Vec<(SlotId, u64)> =
-            self.tasks.all.iter().filter(alive).map(|task| (task.order.slot.clone(), task.number)).collect();
-        for (slot, number) in &slots {
-            let is_last = !slots.iter().any(|(other, later)| other == slot && later > number);
-            let task = self.tasks.all.iter_mut().find(|task| task.number == *number && task.is_running());
-            if let (true, Some(task)) = (is_last, task) {
+        let is_left = |task: &&Task| task.is_alive() && !task.is_given_up() && which(task);
+        let remaining: Vec<(SlotId, u64)> = self
+            .tasks
+            .all
+            .iter()
+            .filter(is_left)
+            .map(|task| (task.order.slot.clone(), task.number))
+            .collect();
+
+        for (slot, number) in &remaining {
+            // A later task may use resources that this one set up.
+            let has_later_task = remaining
+                .iter()
+                .any(|(other_slot, other_number)| other_slot == slot && other_number > number);
+            if has_later_task {
+                continue;
+            }
+
+            let running = self.tasks.all.iter_mut().find(|task| task.number == *number && task.is_running());
+            if let Some(task) = running {
                 let grace_ms = grace_ms.unwrap_or(task.order.spec.stop_grace_ms);
                 task.stop(now.boottime_ns, grace_ms);
             }
         }
-        slots.is_empty()
+        remaining.is_empty()
     }
 }
 

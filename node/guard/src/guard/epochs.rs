@@ -17,17 +17,22 @@ impl Guard {
         if session.phase(now) != LeasePhase::Valid || self.suspension.is_some() {
             return;
         }
+
         let mut all_armed = true;
         for shim in self.shims.all.iter_mut().filter(|shim| shim.may_outlast(epoch)) {
             all_armed = false;
+            if shim.owes_reply() {
+                continue;
+            }
+
             // A request that cannot be sent is repeated in the next turn of the loop.
-            if !shim.owes_reply()
-                && let Some(timer_ns) = session.timer_boottime_ns(now)
-                && shim.arm_for_epoch(timer_ns, epoch).unwrap_or(false)
-            {
+            let Some(timer_ns) = session.timer_boottime_ns(now) else { continue };
+            let is_earlier = shim.arm_for_epoch(timer_ns, epoch).unwrap_or(false);
+            if is_earlier {
                 self.tasks.wake_inits(shim.number);
             }
         }
+
         if all_armed {
             session.lease.confirm_epoch(epoch);
             report!(

@@ -44,7 +44,8 @@ impl Link {
 impl Links {
     /// Records that heartbeat `seq` was sent to all `targets`.
     pub(crate) fn sent(&mut self, now_ns: u64, seq: u64, targets: &[Target]) {
-        if !self.links.iter().map(Link::target).eq(targets.iter().copied()) {
+        let has_same_targets = self.links.iter().map(Link::target).eq(targets.iter().copied());
+        if !has_same_targets {
             let link = |target: &Target| {
                 let Target { voter, address } = *target;
                 let new =
@@ -53,7 +54,10 @@ impl Links {
             };
             self.links = targets.iter().map(link).collect();
         }
-        self.links.iter_mut().for_each(|link| link.sent += 1);
+
+        for link in &mut self.links {
+            link.sent += 1;
+        }
         self.sends.resize(SEND_TIMES, (0, 0));
         self.sends[slot(seq)] = (seq, now_ns);
     }
@@ -66,8 +70,12 @@ impl Links {
         let Some(link) = found else { return };
         link.acked += 1;
         link.silent_since_ns = now_ns;
-        if let Some((_, sent_ns)) = self.sends.get(slot(seq)).filter(|(sent, _)| *sent == seq) {
-            let sample_ns = now_ns.saturating_sub(*sent_ns);
+
+        // A later heartbeat may have overwritten the send time.
+        if let Some(&(sent_seq, sent_ns)) = self.sends.get(slot(seq))
+            && sent_seq == seq
+        {
+            let sample_ns = now_ns.saturating_sub(sent_ns);
             let before_ns = link.round_trip_ns.unwrap_or(sample_ns);
             link.round_trip_ns =
                 Some(before_ns - before_ns / SMOOTHING_DIVISOR + sample_ns / SMOOTHING_DIVISOR);

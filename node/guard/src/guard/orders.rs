@@ -1,6 +1,6 @@
 //! Handles requests from clients.
 
-use muster_core::id::{SessionId, SlotId, TaskName};
+use muster_core::id::{Generation, SessionId, SlotId, TaskName};
 
 use super::client::Incoming;
 use super::spec::{bad_spec, check_argv, check_signal, check_spec};
@@ -21,10 +21,16 @@ type Answer = Result<Option<Reply>, Refusal>;
 /// The maximum number of concurrent health checks of one task.
 const CHECKS_MAX: usize = 8;
 
+fn bad_grant(reason: &str) -> Refusal {
+    Refusal::BadGrant { reason: reason.to_owned() }
+}
+
 impl Guard {
     pub(super) fn receive_from_client(&mut self, number: u64) {
         let Some(client) = self.clients.iter_mut().find(|client| client.number == number) else { return };
+        // The loop also calls this when the socket has become writable.
         client.flush();
+
         for Incoming { id, request } in client.read() {
             let asked = Asked { client: number, request: id };
             let answer = request.and_then(|request| self.handle_request(request, asked));
@@ -38,59 +44,43 @@ impl Guard {
 
     fn handle_request(&mut self, request: Request, asked: Asked) -> Answer {
         self.may_ask(&request, asked)?;
+
         let done = |()| Some(Reply::Ok);
+        let pending = |()| None;
         match request {
             Request::Hello(hello) => self.welcome(&hello, asked).map(Some),
             Request::PrepareSession => self.prepare().map(Some),
             Request::OpenSession(grant) => self.open_session(grant).map(done),
             Request::CloseSession { session } => self.close_session(session).map(done),
-            Request::StartTask(order) => self.start_task(*order, asked).map(|()| None),
+            Request::StartTask(order) => self.start_task(*order, asked).map(pending),
             Request::Attempt(order) => self.attempt(order).map(Reply::Attempt).map(Some),
             Request::StopTask { slot, task, grace_ms } => {
                 let now_ns = clock::now().boottime_ns;
                 self.tasks.find(&slot, &task)?.stop(now_ns, grace_ms);
                 Ok(Some(Reply::Ok))
             }
-            Request::Signal { slot, task, signal } => {
-                check_signal("signal", Some(signal))?;
-                let task = self.tasks.find(&slot, &task)?;
-                let has_begun = !matches!(task.state, TaskState::Starting);
-                let is_sent = has_begun && task.send(&ToInit::Signal { signal }).is_ok();
-                if is_sent { Ok(Some(Reply::Ok)) } else { Err(Refusal::NoSuchTask) }
-            }
+            Request::Signal { slot, task, signal } => self.signal_task(&slot, &task, signal).map(done),
             Request::Call(call) => self.call(call).map(done),
-            Request::Revoke { slot, generation } => {
-                self.tasks.revoke(clock::now().boottime_ns, &slot, generation)?;
-                // A repeated request replaces the earlier one, for which the agent no longer waits.
-                self.tasks.revoking.retain(|(other, before)| *other != slot || before.client != asked.client);
-                self.tasks.revoking.push((slot, asked));
-                self.answer_revokes();
-                Ok(None)
-            }
+            Request::Revoke { slot, generation } => self.revoke(slot, generation, asked).map(pending),
             Request::MendCleanUp { slot, task, clean_up } => {
                 self.mend_clean_up(&slot, &task, clean_up).map(done)
             }
             Request::ForgetSlot { slot } => self.forget(&slot).map(done),
             Request::ListTasks => Ok(Some(Reply::Tasks(self.reports()))),
             Request::RunCheck { slot, task, argv, timeout_ms } => {
-                self.run_check(&slot, &task, argv, timeout_ms, asked).map(|()| None)
+                self.run_check(&slot, &task, argv, timeout_ms, asked).map(pending)
             }
             Request::IsReady { slot, task } => {
-                Ok(Some(Reply::Ready(self.tasks.find(&slot, &task)?.is_ready)))
+                let task = self.tasks.find(&slot, &task)?;
+                Ok(Some(Reply::Ready(task.is_ready)))
             }
-            Request::Look { paths, timeout_ms } => self.probe_paths(&paths, timeout_ms, asked).map(|()| None),
+            Request::Look { paths, timeout_ms } => self.probe_paths(&paths, timeout_ms, asked).map(pending),
             Request::LeaseStatus => Ok(Some(Reply::Lease(self.lease_status(clock::now())))),
             Request::SetPrimary { slot, session, primary } => {
-                self.set_primary(&slot, session, primary, asked).map(|()| None)
+                self.set_primary(&slot, session, primary, asked).map(pending)
             }
             Request::SetQuorumLossPolicy { slot, stop } => {
-                let tasks = self.tasks.all.iter_mut().filter(|task| task.order.slot == slot);
-                for task in tasks {
-                    task.order.stop_on_quorum_loss = stop;
-                    if !task.has_reaper {
-                        task.set_priority_of_init();
-                    }
-                }
+                self.set_quorum_loss_policy(&slot, stop);
                 Ok(Some(Reply::Ok))
             }
             Request::ArmWatchdog(config) => self.arm_watchdog(config).map(Reply::Watchdog).map(Some),
@@ -98,19 +88,24 @@ impl Guard {
                 self.begin_to_stop(Some(grace_ms), Some(asked));
                 Ok(None)
             }
-            Request::Reload { exe } => self.begin_reload(exe.into(), Some(asked)).map(|()| None),
+            Request::Reload { exe } => self.begin_reload(exe.into(), Some(asked)).map(pending),
         }
     }
 
     fn may_ask(&self, request: &Request, asked: Asked) -> Result<(), Refusal> {
+        if matches!(request, Request::Hello(_)) {
+            return Ok(());
+        }
+
+        // `Reload` grants an observer nothing new: a user who can open the socket can also execute the binary.
+        let is_open_to_observers =
+            matches!(request, Request::LeaseStatus | Request::ListTasks | Request::Reload { .. });
         let client = self.clients.iter().find(|client| client.number == asked.client);
-        match (request, client.and_then(|client| client.role)) {
-            (Request::Hello(_), _) => Ok(()),
-            (_, None) => Err(Refusal::NoHello),
-            // `Reload` grants an observer nothing new: a user who can open the socket can also execute the binary.
-            (Request::LeaseStatus | Request::ListTasks | Request::Reload { .. }, Some(_))
-            | (_, Some(ClientRole::Agent)) => Ok(()),
-            (_, Some(ClientRole::Observer)) => Err(Refusal::NotAgent),
+        match client.and_then(|client| client.role) {
+            None => Err(Refusal::NoHello),
+            Some(ClientRole::Agent) => Ok(()),
+            Some(ClientRole::Observer) if is_open_to_observers => Ok(()),
+            Some(ClientRole::Observer) => Err(Refusal::NotAgent),
         }
     }
 
@@ -119,6 +114,7 @@ impl Guard {
         if version < hello.lowest.max(PROTOCOL_LOWEST) {
             return Err(Refusal::Version { lowest: PROTOCOL_LOWEST, highest: PROTOCOL_HIGHEST });
         }
+
         for client in &mut self.clients {
             if client.number == asked.client {
                 client.role = Some(hello.role);
@@ -129,6 +125,7 @@ impl Guard {
             }
         }
         report!("{:?} connected: {}", hello.role, hello.name);
+
         Ok(Reply::Welcome(Welcome {
             version,
             program: crate::version::get().to_owned(),
@@ -144,6 +141,8 @@ impl Guard {
         if self.stopping.is_some() {
             return Err(Refusal::Stopping);
         }
+
+        // A repeated request gets the same key, because the cluster may already have opened a session with it.
         if self.prepared.is_none() {
             let key = SessionKey::random().map_err(|_| Refusal::StartFailed {
                 step: "generate a session key".to_owned(),
@@ -151,7 +150,8 @@ impl Guard {
             })?;
             self.prepared = Some(PreparedKey(key));
         }
-        let key = self.prepared.as_ref().map(|prepared| prepared.0.to_hex()).unwrap_or_default();
+
+        let key = self.prepared.as_ref().map(|PreparedKey(key)| key.to_hex()).unwrap_or_default();
         Ok(Reply::Prepared(Prepared {
             guard_boot: self.boot,
             key,
@@ -161,46 +161,59 @@ impl Guard {
     }
 
     fn open_session(&mut self, grant: SessionGrant) -> Result<(), Refusal> {
-        let bad = |reason: &str| Err(Refusal::BadGrant { reason: reason.to_owned() });
-        let wanted = grant.grant.tenure.session;
         if self.stopping.is_some() {
             return Err(Refusal::Stopping);
         }
-        if grant.guard_boot != self.boot {
-            return Err(Refusal::WrongBoot { boot: self.boot });
-        }
-        if !grant.grant.list.is_well_formed() {
-            return bad("the voter list is not well-formed");
-        }
-        let ttl_ms = grant.grant.ttl_ms;
-        let kill_ms = grant.grant.kill_budget_ms;
-        if grant.grant.heartbeat_ms == 0 || ttl_ms <= kill_ms.saturating_add(grant.grant.heartbeat_ms) {
-            return bad("the timing values are inconsistent");
-        }
+        self.check_grant(&grant)?;
+
+        let wanted = grant.grant.tenure.session;
         let now = clock::now();
         if let Some(held) = &mut self.session {
-            let id = held.id();
+            let held_id = held.id();
             let phase = held.phase(now);
-            if id == wanted {
+            if held_id == wanted {
+                // The reply to an earlier request may have been lost.
                 return Ok(());
             }
-            if wanted < id {
-                return bad("it is older than the guard's session");
+            if wanted < held_id {
+                return Err(bad_grant("it is older than the guard's session"));
             }
+
             // The cluster has closed the previous session. Its processes must have exited first, but a pending clean-up blocks only
             // its own slot and not the new session.
             if phase < LeasePhase::Lapsed && !self.awaits_clean_up {
                 self.end_session();
-                return Err(Refusal::SessionEnding { session: id });
+                return Err(Refusal::SessionEnding { session: held_id });
             }
         }
-        let Some(PreparedKey(key)) = self.prepared.take() else { return bad("no key was prepared for it") };
-        report!("session {wanted} opened, TTL {ttl_ms} ms");
+
+        let Some(PreparedKey(key)) = self.prepared.take() else {
+            return Err(bad_grant("no key was prepared for it"));
+        };
+        report!("session {wanted} opened, TTL {} ms", grant.grant.ttl_ms);
         self.session = Some(Session::new(now, grant, key));
+
         self.shims.forget_epochs();
         self.awaits_clean_up = false;
         self.crash_recovery.settle();
         self.keep_lease(now);
+        Ok(())
+    }
+
+    /// Checks that the grant is meant for this guard, and that a lease can be held under its terms.
+    fn check_grant(&self, SessionGrant { guard_boot, grant }: &SessionGrant) -> Result<(), Refusal> {
+        if *guard_boot != self.boot {
+            return Err(Refusal::WrongBoot { boot: self.boot });
+        }
+        if !grant.list.is_well_formed() {
+            return Err(bad_grant("the voter list is not well-formed"));
+        }
+
+        // Killing starts K before the deadline, and the next heartbeat must be sent before that.
+        let has_time_to_renew = grant.ttl_ms > grant.kill_budget_ms.saturating_add(grant.heartbeat_ms);
+        if grant.heartbeat_ms == 0 || !has_time_to_renew {
+            return Err(bad_grant("the timing values are inconsistent"));
+        }
         Ok(())
     }
 
@@ -220,25 +233,67 @@ impl Guard {
         check_spec(&order)?;
         self.tasks.may_start(&order)?;
         self.tasks.check_is_unspent(&order, clock::now().boottime_ns)?;
+
         if order.binding == Binding::Exclusive || order.stop_on_quorum_loss {
             self.check_lease(order.session)?;
         }
+        // The task would run under a timer that may have been postponed (R29).
         if order.binding == Binding::Promotable && self.is_primary_suspended(&order.slot) {
             return Err(Refusal::NoValidLease);
         }
+        // The cluster relies on the watchdog to end a covered task that cannot be killed (R22).
         if order.spec.watchdog {
             self.watchdog.working()?;
         }
+
         self.launch(order, asked)
     }
 
     /// Checks that the lease is valid and that `session` is the guard's own (R10).
     fn check_lease(&mut self, session: SessionId) -> Result<(), Refusal> {
-        let held = self.session.as_ref().map(Session::id);
         if !self.may_start_bound(clock::now()) {
             return Err(Refusal::NoValidLease);
         }
-        if held == Some(session) { Ok(()) } else { Err(Refusal::WrongSession { held }) }
+
+        let held = self.session.as_ref().map(Session::id);
+        if held != Some(session) {
+            return Err(Refusal::WrongSession { held });
+        }
+        Ok(())
+    }
+
+    fn signal_task(&mut self, slot: &SlotId, name: &TaskName, signal: i32) -> Result<(), Refusal> {
+        check_signal("signal", Some(signal))?;
+        let task = self.tasks.find(slot, name)?;
+
+        // The init would ignore the signal before the exec.
+        if matches!(task.state, TaskState::Starting) {
+            return Err(Refusal::NoSuchTask);
+        }
+        task.send(&ToInit::Signal { signal }).map_err(|_| Refusal::NoSuchTask)
+    }
+
+    /// Revokes a generation (R10). The request is answered once all tasks of the slot have exited and been cleaned up.
+    fn revoke(&mut self, slot: SlotId, generation: Generation, asked: Asked) -> Result<(), Refusal> {
+        self.tasks.revoke(clock::now().boottime_ns, &slot, generation)?;
+
+        // A repeated request replaces the earlier one, for which the agent no longer waits.
+        self.tasks
+            .revoking
+            .retain(|(other_slot, earlier)| *other_slot != slot || earlier.client != asked.client);
+        self.tasks.revoking.push((slot, asked));
+        self.answer_revokes();
+        Ok(())
+    }
+
+    fn set_quorum_loss_policy(&mut self, slot: &SlotId, stop: bool) {
+        for task in self.tasks.all.iter_mut().filter(|task| task.order.slot == *slot) {
+            task.order.stop_on_quorum_loss = stop;
+            // An init without a reaper has real-time priority only if a kill depends on it.
+            if !task.has_reaper {
+                task.set_priority_of_init();
+            }
+        }
     }
 
     fn forget(&mut self, slot: &SlotId) -> Result<(), Refusal> {
@@ -246,6 +301,7 @@ impl Guard {
         if let Some(task) = alive {
             return Err(Refusal::SlotBusy { running: task.order.generation });
         }
+
         self.tasks.all.retain(|task| task.order.slot != *slot);
         self.tasks.forget_attempt(slot);
         self.shims.retire(slot);
@@ -263,6 +319,7 @@ impl Guard {
         check_argv("check command", &argv)?;
         self.tasks.made += 1;
         let id = self.tasks.made;
+
         let task = self.tasks.find(slot, name)?;
         if !task.is_running() {
             return Err(Refusal::NoSuchTask);
@@ -273,6 +330,7 @@ impl Guard {
         if task.checks.len() >= CHECKS_MAX {
             return Err(Refusal::TooMany { what: "checks of one task".to_owned(), limit: CHECKS_MAX as u64 });
         }
+
         task.send(&ToInit::Check { id, argv, timeout_ms }).map_err(|errno| match errno {
             nix::errno::Errno::EMSGSIZE => bad_spec("check command", "it is too long"),
             _ => Refusal::NoSuchTask,
@@ -295,23 +353,30 @@ impl Guard {
         if self.is_primary_suspended(slot) {
             return Err(Refusal::NoValidLease);
         }
+
         // A task that awaits its clean-up keeps the role that it had when it exited.
-        let is_of_slot = |task: &Task| task.order.slot == *slot && task.is_alive() && !task.is_unclean();
-        let tasks = self.tasks.all.iter().filter(|task| is_of_slot(task));
-        if tasks.clone().any(|task| task.order.binding != Binding::Promotable) {
+        let changes_role = |task: &Task| task.order.slot == *slot && task.has_processes();
+        let is_promotable = |task: &Task| task.order.binding == Binding::Promotable;
+        if self.tasks.all.iter().any(|task| changes_role(task) && !is_promotable(task)) {
             return Err(Refusal::NotPromotable);
         }
-        if tasks.count() == 0 {
+        if !self.tasks.all.iter().any(changes_role) {
             return Err(Refusal::NoSuchTask);
         }
+
         let now = clock::now();
-        let killing = self.session.as_mut().is_some_and(|session| session.phase(now) == LeasePhase::Killing);
-        if killing && self.shims.of_slot(slot).is_some_and(|shim| shim.is_bound()) {
+        let is_killing =
+            self.session.as_mut().is_some_and(|session| session.phase(now) == LeasePhase::Killing);
+        if is_killing && self.shims.of_slot(slot).is_some_and(|shim| shim.is_bound()) {
             // Killing has begun and is irrevocable (R4).
             return Err(Refusal::NoValidLease);
         }
-        let timer_ns = self.session.as_mut().and_then(|session| session.timer_boottime_ns(now));
-        let timer_ns = if primary { timer_ns.ok_or(Refusal::NoValidLease)? } else { 0 };
+
+        // A value of 0 disarms the timer.
+        let lease_timer_ns = self.session.as_mut().and_then(|session| session.timer_boottime_ns(now));
+        let timer_ns = if primary { lease_timer_ns.ok_or(Refusal::NoValidLease)? } else { 0 };
+
+        // Confirmations carry no ID, so a second one could not be matched to its request.
         let shim = self.shims.of_slot(slot).ok_or(Refusal::NoSuchTask)?;
         if shim.confirm_to.is_some() {
             return Err(Refusal::TooMany {
@@ -319,15 +384,17 @@ impl Guard {
                 limit: 1,
             });
         }
-        let nearer = shim.arm(timer_ns, true).map_err(|_| Refusal::NoSuchTask)?;
+
+        let is_earlier = shim.arm(timer_ns, true).map_err(|_| Refusal::NoSuchTask)?;
         shim.set_primary(primary);
         shim.confirm_to = Some((asked.client, asked.request));
-        let number = shim.number;
-        if nearer {
-            self.tasks.wake_inits(number);
+        if is_earlier {
+            self.tasks.wake_inits(shim.number);
         }
-        let tasks = self.tasks.all.iter_mut().filter(|task| is_of_slot(task));
-        tasks.for_each(|task| task.primary = primary);
+
+        for task in self.tasks.all.iter_mut().filter(|task| changes_role(task)) {
+            task.primary = primary;
+        }
         Ok(())
     }
 

@@ -27,17 +27,18 @@ impl Guard {
         if paths.is_empty() || paths.len() > LOOK_PATHS_MAX {
             return Err(bad_spec("paths", &format!("a probe takes 1 to {LOOK_PATHS_MAX} paths")));
         }
-        if self.tasks.cleaners.iter().filter(|cleaner| cleaner.cleans == Some(NO_TASK)).count() >= PROBES_MAX
-        {
+        let probes = self.tasks.cleaners.iter().filter(|cleaner| cleaner.is_path_probe()).count();
+        if probes >= PROBES_MAX {
             return Err(Refusal::TooMany {
                 what: "concurrent path probes".to_owned(),
                 limit: PROBES_MAX as u64,
             });
         }
-        let names = (ServiceName::new("muster"), TaskName::new("look"), serde_json::to_string(paths));
-        let (Ok(service), Ok(task), Ok(paths)) = names else {
-            return Err(bad_spec("paths", "they cannot be serialized"));
-        };
+
+        let not_serializable = || bad_spec("paths", "they cannot be serialized");
+        let service = ServiceName::new("muster").map_err(|_| not_serializable())?;
+        let task = TaskName::new("look").map_err(|_| not_serializable())?;
+        let paths = serde_json::to_string(paths).map_err(|_| not_serializable())?;
         let exe = self.options.exe.display().to_string();
         let order = StartTask {
             slot: SlotId { service, index: 0 },
@@ -51,12 +52,14 @@ impl Guard {
                 ..TaskSpec::default()
             },
         };
+
         let hangs = |other: &Task| other.is_path_probe() && other.started_for.is_none();
         if self.tasks.cleaners.iter().any(|other| hangs(other) && other.order.spec.argv == order.spec.argv) {
             // An identical probe is hung, so a new one would hang too.
             self.answer(Some(asked), Ok(Reply::Checked { how: None, output: String::new() }));
             return Ok(());
         }
+
         // A probe gets no cgroup, because the next guard waits for all members of task cgroups to exit.
         let mut probe = self.spawn_in(None, order, Isolation::Nothing, leftovers::PROBE_MARK)?;
         probe.cleans = Some(NO_TASK);
@@ -70,9 +73,10 @@ impl Guard {
     /// Answers the request of a probe that has exited.
     pub(super) fn finish_path_probe(&mut self, probe: &Task, asked: Asked) {
         let how = probe.how.filter(|how| matches!(how, ExitHow::Code(_)));
-        self.answer(
-            Some(asked),
-            probe.refusal.clone().map_or(Ok(Reply::Checked { how, output: String::new() }), Err),
-        );
+        let outcome = match &probe.refusal {
+            Some(refusal) => Err(refusal.clone()),
+            None => Ok(Reply::Checked { how, output: String::new() }),
+        };
+        self.answer(Some(asked), outcome);
     }
 }

@@ -119,43 +119,52 @@ impl Session {
     /// Returns true if the shims' timers must be re-armed because no renewal has done so since the last heartbeat. A timer fires
     /// early by a fraction of the time that remained when it was armed, to allow for clock slew; re-arming reduces that loss.
     pub(crate) fn send_due(&mut self, now: HostInstant, agent_present: bool, network: &Network) -> bool {
-        if !self.lease.send_due_in(now).is_some_and(|left| left.is_zero()) {
+        if self.lease.send_due_in(now) != Some(Duration::ZERO) {
             return false;
         }
-        let message = match self.lease.heartbeat(now, agent_present) {
-            Some(heartbeat) => {
-                self.links.sent(now.boottime_ns, heartbeat.seq, self.lease.targets());
-                FromGuard::Heartbeat(heartbeat)
-            }
-            None => match (self.lease.probe(now), self.lease.fenced(now)) {
-                (Some(probe), _) => FromGuard::Probe(probe),
-                (None, Some(fenced)) => FromGuard::Fenced(fenced),
-                (None, None) => return false,
-            },
-        };
+        let Some(message) = self.next_message(now, agent_present) else { return false };
+
         let length = datagram::encode_from_guard(&message, &self.key, &mut self.buffer);
         for target in self.lease.targets() {
             network.send(&self.buffer[..length], target.address);
             self.sent += 1;
         }
-        !std::mem::take(&mut self.renewed) && self.phase(now) == LeasePhase::Valid
+
+        let was_renewed = std::mem::take(&mut self.renewed);
+        !was_renewed && self.phase(now) == LeasePhase::Valid
+    }
+
+    /// Returns the message that the lease's phase calls for, and records `now` as its send time.
+    fn next_message(&mut self, now: HostInstant, agent_present: bool) -> Option<FromGuard> {
+        if let Some(heartbeat) = self.lease.heartbeat(now, agent_present) {
+            self.links.sent(now.boottime_ns, heartbeat.seq, self.lease.targets());
+            return Some(FromGuard::Heartbeat(heartbeat));
+        }
+
+        match (self.lease.probe(now), self.lease.fenced(now)) {
+            (Some(probe), _) => Some(FromGuard::Probe(probe)),
+            (None, Some(fenced)) => Some(FromGuard::Fenced(fenced)),
+            (None, None) => None,
+        }
     }
 
     /// Handles one received datagram.
     pub(crate) fn receive(&mut self, bytes: &[u8], from: Option<SocketAddr>) -> HostEffect {
-        match self.open(bytes) {
-            Ok(answer) => {
-                let now = clock::now();
-                if let (Answer::Ack(ack), Some(from)) = (&answer, from) {
-                    self.links.acked(now.boottime_ns, ack.seq, ack.voter, from);
-                }
-                self.take(now, &answer)
-            }
+        let answer = match self.open(bytes) {
+            Ok(answer) => answer,
             Err(rejection) => {
                 self.rejections.count(rejection);
-                HostEffect::default()
+                return HostEffect::default();
             }
+        };
+
+        let now = clock::now();
+        if let Answer::Ack(ack) = &answer
+            && let Some(from) = from
+        {
+            self.links.acked(now.boottime_ns, ack.seq, ack.voter, from);
         }
+        self.take(now, &answer)
     }
 
     /// Authenticates and decodes a voter's response. The cheap header checks come first, so no MAC is computed for unrelated datagrams.
@@ -165,21 +174,27 @@ impl Session {
         if header.kind.goes_to_voters() {
             return Err(Rejection::Direction);
         }
-        if (header.cluster, header.incarnation) != (tenure.cluster, tenure.incarnation) {
+        if header.cluster != tenure.cluster || header.incarnation != tenure.incarnation {
             return Err(Rejection::Cluster);
         }
         if header.session != tenure.session {
             return Err(Rejection::Session);
         }
+
         Ok(datagram::open_answer(bytes, &self.key)?)
     }
 
+    /// Applies an authenticated response to the lease, and updates the session's statistics.
     fn take(&mut self, now: HostInstant, answer: &Answer) -> HostEffect {
-        let left = self.lease.kill_at().map(|kill_at| kill_at.shortest_since(now));
-        let epoch = self.lease.epoch().map(|held| held.epoch);
+        let headroom = self.lease.kill_at().map(|kill_at| kill_at.shortest_since(now));
+        let previous_epoch = self.lease.epoch().map(|held| held.epoch);
+
         let effect = self.lease.on_answer(now, answer);
         self.heartbeat_ms = self.lease.heartbeat_ms();
-        if let Some(held) = self.lease.epoch().filter(|held| Some(held.epoch) != epoch) {
+
+        if let Some(held) = self.lease.epoch()
+            && Some(held.epoch) != previous_epoch
+        {
             report!("session {}: epoch {}, lease of up to {} ms", self.id(), held.epoch.0, held.limit_ms);
             self.headroom_ms = u64::MAX;
             self.has_old_deadline = true;
@@ -187,12 +202,14 @@ impl Session {
         if matches!(answer, Answer::Ack(_)) {
             self.acked += 1;
         }
-        self.renewed |= effect.renewed;
-        if effect.renewed
-            && !std::mem::take(&mut self.has_old_deadline)
-            && let Some(left) = left
-        {
-            self.headroom_ms = self.headroom_ms.min(u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
+
+        if effect.renewed {
+            self.renewed = true;
+            let had_old_deadline = std::mem::take(&mut self.has_old_deadline);
+            if !had_old_deadline && let Some(headroom) = headroom {
+                let headroom_ms = u64::try_from(headroom.as_millis()).unwrap_or(u64::MAX);
+                self.headroom_ms = self.headroom_ms.min(headroom_ms);
+            }
         }
         effect
     }

@@ -123,14 +123,16 @@ impl Shim {
     /// Sets the timer and the timer page; 0 disarms them. If the shim has stopped reading its socket, the timer fires at its
     /// previous value. Returns true if the inits must be woken ([`super::tasks::Tasks::wake_inits`]).
     pub(crate) fn arm(&self, boottime_ns: u64, confirm: bool) -> nix::Result<bool> {
-        let set = || self.timer_page.as_ref().is_some_and(|page| page.set(boottime_ns));
+        let update_page = || self.timer_page.as_ref().is_some_and(|page| page.set(boottime_ns));
+
         // The guard may stall between the two updates. When disarming, clear the page first, so that the inits do not kill at a
         // time that no longer applies. Otherwise update the page only after the message to the shim has been sent.
         if boottime_ns == 0 {
-            set();
+            update_page();
         }
         link::send_bytes(self.wire.as_fd(), &ToShim::Arm { boottime_ns, confirm }.encode())?;
-        Ok(set())
+        let is_earlier = update_page();
+        Ok(is_earlier)
     }
 
     /// Whether its timer may still be armed for a later time than `epoch` allows.
@@ -152,12 +154,15 @@ impl Shim {
 
     /// Handles one confirmation. Returns the client and request that it answers, unless it was for an epoch or a resume.
     pub(crate) fn take_reply(&mut self) -> Option<(u64, u64)> {
-        if std::mem::take(&mut self.requested_resume) {
+        if self.requested_resume {
+            self.requested_resume = false;
             return None;
         }
-        let Some(epoch) = self.requested_epoch.take() else { return self.confirm_to.take() };
-        self.armed_epoch = Some(epoch);
-        None
+        if let Some(epoch) = self.requested_epoch.take() {
+            self.armed_epoch = Some(epoch);
+            return None;
+        }
+        self.confirm_to.take()
     }
 
     pub(crate) fn is_postponed(&self) -> bool {
@@ -200,6 +205,7 @@ impl Shim {
         if let Some(page) = &self.timer_page {
             page.pass();
         }
+
         let kill_at_ns = *self.kill_shim_at_ns.get_or_insert(now_ns.saturating_add(INIT_KILLS_WITHIN_NS));
         if !has_inits_that_kill || kill_at_ns <= now_ns {
             self.kill();
@@ -220,10 +226,13 @@ impl Shim {
     /// Whether the shim and all its inits have exited, each with its PID namespace. The guard is a subreaper and adopts the inits
     /// of a dead shim, so none is left once the guard has no child in the shim's process group.
     pub(crate) fn is_gone(&mut self) -> bool {
-        let is_gone = !reaping::has_child_in(self.pid());
+        if reaping::has_child_in(self.pid()) {
+            return false;
+        }
+
         // The shim leads the group, so it has exited too.
-        self.dead |= is_gone;
-        is_gone
+        self.dead = true;
+        true
     }
 }
 
@@ -237,38 +246,37 @@ pub(crate) struct Shims {
 impl Shims {
     /// Returns the running shim of that kind, and forks one if there is none. A new shim's timer is not armed.
     pub(crate) fn get_or_fork(&mut self, kind: &ShimKind) -> nix::Result<&Shim> {
-        let known = self.all.iter().position(|shim| shim.kind.is(kind) && !shim.dead && !shim.is_old());
-        let index = match known {
-            Some(index) => index,
-            None => {
-                let with_timer = *kind != ShimKind::Free;
-                let timer_page = if with_timer { Some(TimerPage::new()?) } else { None };
-                let forked = shim::fork(with_timer)?;
-                // A shim that cannot be recorded for crash recovery must not run tasks.
-                let process = Process::of_child(forked.pid)
-                    .inspect_err(|_| reaping::signal_child(forked.pid, Signal::SIGKILL))?;
-                self.made += 1;
-                self.all.push(Shim {
-                    number: self.made,
-                    kind: kind.clone(),
-                    pid: forked.pid.as_raw(),
-                    process: Some(process),
-                    wire: forked.wire.into(),
-                    dead: false,
-                    confirm_to: None,
-                    timer_page,
-                    kill_shim_at_ns: None,
-                    version: PROTOCOL_HIGHEST,
-                    has_reapers: true,
-                    requested_epoch: None,
-                    armed_epoch: None,
-                    is_postponed: false,
-                    requested_resume: false,
-                });
-                self.all.len() - 1
-            }
-        };
-        Ok(&self.all[index])
+        let running = self.all.iter().position(|shim| shim.kind.is(kind) && !shim.dead && !shim.is_old());
+        if let Some(index) = running {
+            return Ok(&self.all[index]);
+        }
+
+        let with_timer = *kind != ShimKind::Free;
+        let timer_page = if with_timer { Some(TimerPage::new()?) } else { None };
+        let forked = shim::fork(with_timer)?;
+        // A shim that cannot be recorded for crash recovery must not run tasks.
+        let process = Process::of_child(forked.pid)
+            .inspect_err(|_| reaping::signal_child(forked.pid, Signal::SIGKILL))?;
+
+        self.made += 1;
+        self.all.push(Shim {
+            number: self.made,
+            kind: kind.clone(),
+            pid: forked.pid.as_raw(),
+            process: Some(process),
+            wire: forked.wire.into(),
+            dead: false,
+            confirm_to: None,
+            timer_page,
+            kill_shim_at_ns: None,
+            version: PROTOCOL_HIGHEST,
+            has_reapers: true,
+            requested_epoch: None,
+            armed_epoch: None,
+            is_postponed: false,
+            requested_resume: false,
+        });
+        Ok(&self.all[self.all.len() - 1])
     }
 
     /// Like [`Self::get_or_fork`], for a task of this slot. After an upgrade, a slot changes to a new shim only as a whole if its
@@ -313,9 +321,9 @@ impl Shims {
                 counts[group % SUSPENDABLE_GROUPS] += 1;
             }
         }
-        ShimKind::Suspendable {
-            group: (0..SUSPENDABLE_GROUPS).min_by_key(|group| counts[*group]).unwrap_or(0),
-        }
+
+        let least_used = (0..SUSPENDABLE_GROUPS).min_by_key(|group| counts[*group]).unwrap_or(0);
+        ShimKind::Suspendable { group: least_used }
     }
 
     /// Kills the shim of a promotable slot that has no tasks left.
@@ -352,7 +360,10 @@ impl Shims {
     /// A new session begins: confirmations for the epochs of the previous one, including outstanding ones, no longer count.
     pub(crate) fn forget_epochs(&mut self) {
         for shim in &mut self.all {
-            shim.requested_epoch = shim.requested_epoch.map(|_| Epoch(0));
+            // The reply still arrives, and must not be taken for that of a later request.
+            if shim.requested_epoch.is_some() {
+                shim.requested_epoch = Some(Epoch(0));
+            }
             shim.armed_epoch = None;
         }
     }

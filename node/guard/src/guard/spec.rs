@@ -35,10 +35,9 @@ pub(super) fn check_spec(order: &StartTask) -> Result<(), Refusal> {
     check_env("environment", &spec.env)?;
     check_signal("stop signal", spec.stop_signal)?;
     check_signal("release signal", spec.release_signal)?;
-    if spec
-        .log
-        .as_ref()
-        .is_some_and(|log| !log.path.starts_with('/') || log.path.contains('\0') || log.keep > 1000)
+
+    if let Some(log) = &spec.log
+        && (!log.path.starts_with('/') || log.path.contains('\0') || log.keep > 1000)
     {
         return Err(bad_spec("log", "it needs an absolute path, and may keep at most 1000 files"));
     }
@@ -62,9 +61,10 @@ pub(super) fn check_clean_up(clean_up: &CleanUp) -> Result<(), Refusal> {
     if clean_up.timeout_ms == 0 {
         return Err(bad_spec("clean-up time", "the timeout must be greater than 0"));
     }
-    let argv = clean_up.argv.iter().map(String::len).sum::<usize>();
-    let env = clean_up.env.iter().map(|(name, value)| name.len() + value.as_str().len()).sum::<usize>();
-    if argv + env > CLEAN_UP_BYTES_MAX {
+
+    let argv_bytes: usize = clean_up.argv.iter().map(String::len).sum();
+    let env_bytes: usize = clean_up.env.iter().map(|(name, value)| name.len() + value.as_str().len()).sum();
+    if argv_bytes + env_bytes > CLEAN_UP_BYTES_MAX {
         let reason = format!("with its environment it is longer than {CLEAN_UP_BYTES_MAX} bytes");
         return Err(bad_spec("clean-up command", &reason));
     }

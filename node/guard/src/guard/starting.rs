@@ -28,11 +28,13 @@ impl Guard {
             // which the other tasks depend.
             self.shims.get_or_fork(&ShimKind::Free).map_err(failed("fork the shim"))?;
         }
+
         // A holder gets no PID namespace, which would kill it before it could release its resource.
         let isolation = if order.spec.release_signal.is_some() { Isolation::Nothing } else { self.isolation };
         let mut task = self.spawn(order, isolation)?;
         task.started_for = Some(asked);
         self.tasks.spend(&task.order);
+
         // Replace the entry of an earlier task with this name, which was kept only to report its exit.
         self.tasks.all.retain(|known| !known.is(&task.order.slot, &task.order.task));
         self.tasks.all.push(task);
@@ -43,24 +45,30 @@ impl Guard {
     pub(super) fn spawn(&mut self, order: StartTask, isolation: Isolation) -> Result<Task, Refusal> {
         let name = format!("{}-{}", order.slot, order.task).replace('/', "-");
         // A holder gets no cgroup, because `cgroup.kill` would kill it before it could release its resource.
-        let cgroup = order.spec.release_signal.is_none().then(|| self.cgroups.make(&name)).flatten();
-        match self.spawn_in(cgroup.as_ref(), order, isolation, leftovers::MARK) {
-            Ok(task) => {
-                let limits = &task.order.spec.limits;
-                let has_limits = limits.memory_max_bytes.is_some() || limits.cpu_max_percent.is_some();
-                let without =
-                    || "memory_max and cpu_max are not enforced: this guard has no cgroups".to_owned();
-                let note =
-                    cgroup.as_ref().map_or_else(|| has_limits.then(without), |made| made.limit(limits));
-                // The limits take effect in time: the command starts only after the guard has handled the init's hello.
-                Ok(Task { cgroup, notes: note.into_iter().collect(), ..task })
-            }
+        let cgroup = if order.spec.release_signal.is_some() { None } else { self.cgroups.make(&name) };
+
+        let task = match self.spawn_in(cgroup.as_ref(), order, isolation, leftovers::MARK) {
+            Ok(task) => task,
             Err(refusal) => {
                 // Remove the cgroup, or repeated failures would leak one each.
-                cgroup.iter().for_each(|cgroup| self.cgroup_remover.remove(cgroup));
-                Err(refusal)
+                if let Some(cgroup) = &cgroup {
+                    self.cgroup_remover.remove(cgroup);
+                }
+                return Err(refusal);
             }
-        }
+        };
+
+        // The limits take effect in time: the command starts only after the guard has handled the init's hello.
+        let limits = &task.order.spec.limits;
+        let has_limits = limits.memory_max_bytes.is_some() || limits.cpu_max_percent.is_some();
+        let warning = match &cgroup {
+            Some(cgroup) => cgroup.limit(limits),
+            None if has_limits => {
+                Some("memory_max and cpu_max are not enforced: this guard has no cgroups".to_owned())
+            }
+            None => None,
+        };
+        Ok(Task { cgroup, notes: warning.into_iter().collect(), ..task })
     }
 
     /// Like [`Self::spawn`], in the given cgroup. `mark` names the environment variable by which the next guard finds leftover processes.
@@ -74,13 +82,19 @@ impl Guard {
         let now = clock::now();
         let leased = order.binding == Binding::Exclusive;
         // Compute the value only if a timer will be armed with it, because the session records it.
-        let session = self.session.as_mut().filter(|_| leased);
-        let timer_ns = session.and_then(|session| session.timer_boottime_ns(now));
+        let timer_ns = match &mut self.session {
+            Some(session) if leased => session.timer_boottime_ns(now),
+            _ => None,
+        };
+
         let mut spec = TaskSpec { clean_up: None, ..order.spec.clone() };
         // The init of a task that can be bound to the lease must not fork once the task runs (decision 22). Always start the health
         // check process in advance, because it also runs operators' commands.
-        spec.checks |= order.binding != Binding::Free;
+        if order.binding != Binding::Free {
+            spec.checks = true;
+        }
         spec.env.insert(mark.to_owned(), leftovers::name_of(&self.options.data_dir).into());
+
         let mounts_of = if spec.among_held {
             Some(self.tasks.holder_in(&order.slot).ok_or(Refusal::NoSuchTask)?)
         } else {
@@ -95,9 +109,10 @@ impl Guard {
             name: format!("{} {}", order.slot, order.task),
         };
         let file = launch.to_file().map_err(|_| failed("serialize the task")(Errno::ENOMEM))?;
+
         let (ours, theirs) = link::pair().map_err(failed("create a socket pair"))?;
         link::with_credentials(&ours).map_err(failed("create a socket pair"))?;
-        let spawn = ToShim::Spawn { isolation, leased };
+
         // A holder has no cgroup, but must share the timer of its users.
         let has_means = cgroup.is_some() || order.spec.release_signal.is_some();
         let kind = match ShimKind::of(order.binding, &order.slot) {
@@ -108,6 +123,7 @@ impl Guard {
         };
         let shim =
             self.shims.for_task(&kind, &order.slot, &self.tasks.all).map_err(failed("fork the shim"))?;
+
         if leased {
             // The timer is armed before the task starts (R4), because the shim handles its messages in order.
             let timer_ns = timer_ns.ok_or(Refusal::NoValidLease)?;
@@ -115,8 +131,10 @@ impl Guard {
                 self.tasks.wake_inits(shim.number);
             }
         }
+        let spawn = ToShim::Spawn { isolation, leased };
         link::send_fds(shim.wire.as_fd(), &spawn.encode(), &[file.as_fd(), theirs.as_fd()])
             .map_err(failed("reach the shim"))?;
+
         // The environment has been passed on and may contain secrets, so keep it out of the task table and the handover state.
         order.spec.env.clear();
         order.spec.hidden.clear();
@@ -137,6 +155,7 @@ impl Guard {
         let Some(task) = self.tasks.numbered(number) else { return };
         let is_under_suspended_shim =
             self.suspension.is_some() && self.shims.bound().any(|shim| shim.number == task.shim);
+
         task.notes.extend(notes);
         task.takes_deadline = takes_deadline;
         if let Err(errno) = pid.ok_or(Errno::ESRCH).and_then(|pid| task.note_init(pid)) {
@@ -145,6 +164,7 @@ impl Guard {
             task.wire = None;
             return self.task_ended(number);
         }
+
         if (task.ends_with_lease() && !may_start) || is_under_suspended_shim {
             task.refusal = Some(Refusal::NoValidLease);
             task.doomed = true;
@@ -166,12 +186,16 @@ impl Guard {
         if task.doomed {
             return task.kill(now.boottime_ns);
         }
+
         if task.order.spec.clean_up.is_some() {
             task.traces = Traces::Possible;
         }
-        if let (Some(_), Some(init)) = (task.cleans, task.init) {
+        if task.cleans.is_some()
+            && let Some(init) = task.init
+        {
             priority::lower(init.pid());
         }
+
         let noted = self.note_for_successor();
         let Some(task) = self.tasks.numbered(number) else { return };
         if let Err(error) = noted {
@@ -182,6 +206,7 @@ impl Guard {
             task.traces = Traces::None;
             return task.kill(now.boottime_ns);
         }
+
         // If the socket is closed, the init is exiting, and its pidfd will report that.
         let _dying = task.send(&ToInit::Go);
     }

@@ -175,6 +175,11 @@ impl Task {
         matches!(self.state, TaskState::Running { .. })
     }
 
+    /// Whether it is being stopped, killed or cleaned up.
+    pub(crate) fn is_stopping(&self) -> bool {
+        matches!(self.state, TaskState::Stopping { .. })
+    }
+
     /// Whether it is bound to the lease: it must have exited and been cleaned up before `Fenced` is sent (R4, R13).
     pub(crate) fn is_bound(&self) -> bool {
         self.order.binding == Binding::Exclusive || self.primary
@@ -192,7 +197,11 @@ impl Task {
 
     /// Gives its init the guard's priority. An init that reaps could then hang the host, so it gets that only if a kill depends on it.
     pub(crate) fn set_priority_of_init(&self) {
-        let Some(init) = self.init.filter(|_| self.is_alive()) else { return };
+        let Some(init) = self.init else { return };
+        if !self.is_alive() {
+            return;
+        }
+
         if self.has_reaper || self.may_end_with_lease() {
             priority::raise_helper(init.pid());
         } else {
@@ -213,18 +222,25 @@ impl Task {
         link::send_fds(wire.as_fd(), &bytes, &[fd])
     }
 
+    /// Whether it holds a resource for the other tasks of its slot.
+    pub(crate) fn is_holder(&self) -> bool {
+        self.order.spec.release_signal.is_some()
+    }
+
     /// Whether it is a holder whose resource may have unflushed writes, which a kill would discard.
     pub(crate) fn holds_data(&self) -> bool {
-        self.is_ready && self.order.spec.release_signal.is_some()
+        self.is_ready && self.is_holder()
     }
 
     /// Called when the init has exited. Returns true if a holder's command is still releasing its resource. The guard then watches
     /// the command instead of the init, and kills it after [`RELEASE_TIMEOUT_NS`].
     pub(crate) fn await_release(&mut self, now_ns: u64) -> bool {
         let Some(holder) = self.holder.take() else { return false };
-        if matches!(kernel::wait_readable(holder.as_fd(), 0), Ok(true)) {
+        let has_exited = matches!(kernel::wait_readable(holder.as_fd(), 0), Ok(true));
+        if has_exited {
             return false;
         }
+
         self.wire = None;
         self.pidfd = Some(holder);
         self.init = None;
@@ -236,22 +252,29 @@ impl Task {
     /// Kills the task immediately. The init is asked to kill its namespace, and is killed itself after [`INIT_KILLS_WITHIN_NS`], or
     /// at once if it cannot be asked.
     pub(crate) fn kill(&mut self, now_ns: u64) {
+        // This must precede `doomed`, because the connections of a doomed task are not reset.
         self.reset_connections();
+
         self.doomed = true;
         // Cancel any graceful stop, whose expiry would give the init more time.
         self.kill_at_ns = None;
         if self.is_running() {
             self.state = TaskState::Stopping { pid: self.pid };
         }
-        if self.order.spec.release_signal.is_some() && self.wire.is_none() && self.pidfd.is_some() {
+
+        let is_releasing = self.is_holder() && self.wire.is_none() && self.pidfd.is_some();
+        if is_releasing {
             // The kernel sent the holder its release signal when its init exited.
             self.kill_init_at_ns.get_or_insert(now_ns.saturating_add(RELEASE_TIMEOUT_NS));
             return;
         }
+
+        // The killing phase calls this in every iteration of the loop, which must not postpone the kill of the init.
         let last_resort_ns = now_ns.saturating_add(INIT_KILLS_WITHIN_NS);
         if self.kill_init_at_ns.is_some_and(|at_ns| at_ns <= last_resort_ns) {
             return;
         }
+
         if self.takes_deadline && self.send(&ToInit::KillNow).is_ok() {
             self.kill_init_at_ns = Some(last_resort_ns);
         } else {
@@ -264,6 +287,7 @@ impl Task {
     pub(crate) fn kill_init(&mut self) {
         self.doomed = true;
         self.kill_init_at_ns = None;
+
         if let Some(pidfd) = &self.pidfd {
             let _ended = kernel::pidfd_signal(pidfd.as_fd(), Signal::SIGKILL);
         }
@@ -279,18 +303,21 @@ impl Task {
             return self.kill(now_ns);
         }
         let holds_data = self.holds_data();
-        if holds_data && matches!(self.state, TaskState::Stopping { .. }) {
+        if holds_data && self.is_stopping() {
             return;
         }
-        let kill_at_ns = self.grace_begins_ns(now_ns).saturating_add(grace_ms.saturating_mul(1_000_000));
-        if let Some(known_ns) = &mut self.kill_at_ns {
-            *known_ns = kill_at_ns.min(*known_ns);
+
+        let grace_ns = grace_ms.saturating_mul(1_000_000);
+        let kill_at_ns = self.grace_begins_ns(now_ns).saturating_add(grace_ns);
+        if let Some(scheduled_ns) = self.kill_at_ns {
+            self.kill_at_ns = Some(kill_at_ns.min(scheduled_ns));
             return;
         }
         if self.kill_init_at_ns.is_some() {
             // The task is already being killed, and its remaining output flushed.
             return;
         }
+
         let signal = self.order.spec.stop_signal.unwrap_or(Signal::SIGTERM as i32);
         let stop = if self.takes_stop {
             ToInit::Stop { signal, whom: self.order.spec.kill_mode }
@@ -300,15 +327,16 @@ impl Task {
         if !self.is_running() || self.send(&stop).is_err() {
             return self.kill(now_ns);
         }
+
         self.state = TaskState::Stopping { pid: self.pid };
-        self.kill_at_ns = (!holds_data).then_some(kill_at_ns);
+        self.kill_at_ns = if holds_data { None } else { Some(kill_at_ns) };
     }
 
     /// Limits the time that a holder may take to flush. Used when the guard stops: the host may be shutting down, and must not wait
     /// indefinitely for an unresponsive disk.
     pub(crate) fn limit_writing(&mut self, now_ns: u64) {
         let is_limited = self.doomed || self.kill_at_ns.is_some() || self.kill_init_at_ns.is_some();
-        if self.holds_data() && matches!(self.state, TaskState::Stopping { .. }) && !is_limited {
+        if self.holds_data() && self.is_stopping() && !is_limited {
             self.kill_at_ns = Some(now_ns.saturating_add(WRITTEN_WITHIN_NS));
         }
     }
@@ -326,7 +354,10 @@ impl Task {
     }
 
     pub(crate) fn pidfd_fd(&self) -> i32 {
-        self.pidfd.as_ref().filter(|_| self.is_alive()).map_or(-1, AsRawFd::as_raw_fd)
+        match &self.pidfd {
+            Some(pidfd) if self.is_alive() => pidfd.as_raw_fd(),
+            _ => -1,
+        }
     }
 }
 
@@ -387,25 +418,33 @@ impl Tasks {
 
     /// Returns the PID of the command of the slot's newest running holder.
     pub(crate) fn holder_in(&self, slot: &SlotId) -> Option<i32> {
-        let holds = |task: &&Task| {
-            task.order.slot == *slot && task.is_running() && task.order.spec.release_signal.is_some()
-        };
-        self.all.iter().filter(holds).max_by_key(|task| task.number).map(|task| task.pid)
+        let holders =
+            self.all.iter().filter(|task| task.order.slot == *slot && task.is_running() && task.is_holder());
+        let newest = holders.max_by_key(|task| task.number)?;
+        Some(newest.pid)
     }
 
     /// If the task that has exited was a holder, kills the tasks that use its resource. Those that hold data themselves are stopped
     /// gracefully.
     pub(crate) fn end_users_of(&mut self, holder: u64, now_ns: u64) {
-        let Some(task) = self.all.iter().find(|task| task.number == holder) else { return };
-        if task.order.spec.release_signal.is_none() {
+        let Some(exited) = self.all.iter().find(|task| task.number == holder) else { return };
+        if !exited.is_holder() {
             return;
         }
-        let slot = task.order.slot.clone();
-        let uses_it = |task: &&mut Task| {
-            task.order.slot == slot && task.number > holder && task.order.spec.among_held && task.is_alive()
-        };
-        for user in self.all.iter_mut().filter(uses_it).filter(|task| !task.is_unclean()) {
-            if user.holds_data() { user.stop(now_ns, 0) } else { user.kill(now_ns) }
+
+        let slot = exited.order.slot.clone();
+        for task in &mut self.all {
+            // A task takes over the holder's mounts when it starts, so only later tasks can be users.
+            let is_user = task.order.slot == slot && task.number > holder && task.order.spec.among_held;
+            if !is_user || !task.has_processes() {
+                continue;
+            }
+
+            if task.holds_data() {
+                task.stop(now_ns, 0);
+            } else {
+                task.kill(now_ns);
+            }
         }
     }
 
@@ -415,23 +454,25 @@ impl Tasks {
 
     /// Checks the start conditions of R10 that do not involve the lease.
     pub(crate) fn may_start(&self, order: &StartTask) -> Result<(), Refusal> {
-        let revoked = self.revoked.iter().find(|entry| entry.slot == order.slot);
-        if let Some(entry) = revoked.filter(|entry| order.generation <= entry.generation) {
-            return Err(Refusal::GenerationRevoked { revoked: entry.generation });
+        if let Some(revoked) = self.revoked.iter().find(|entry| entry.slot == order.slot)
+            && order.generation <= revoked.generation
+        {
+            return Err(Refusal::GenerationRevoked { revoked: revoked.generation });
         }
-        let in_the_way = self.all.iter().filter(|task| task.is_alive()).find(|task| {
-            task.is(&order.slot, &order.task)
-                || (task.order.slot == order.slot && task.order.generation != order.generation)
-        });
-        if let Some(task) = in_the_way {
-            return Err(Refusal::SlotBusy { running: task.order.generation });
+
+        for task in self.all.iter().filter(|task| task.is_alive() && task.order.slot == order.slot) {
+            if task.order.task == order.task || task.order.generation != order.generation {
+                return Err(Refusal::SlotBusy { running: task.order.generation });
+            }
         }
+
         if self.all.len() >= TASKS_MAX {
             return Err(Refusal::TooMany { what: "tasks".to_owned(), limit: TASKS_MAX as u64 });
         }
         Ok(())
     }
 
+    /// Records the generation as revoked (R10), and kills all tasks of the slot.
     pub(crate) fn revoke(
         &mut self,
         now_ns: u64,
@@ -446,8 +487,10 @@ impl Tasks {
             }
             None => self.revoked.push(Revoked { slot: slot.clone(), generation }),
         }
-        let tasks = self.all.iter_mut().filter(|task| task.order.slot == *slot && task.is_alive());
-        tasks.for_each(|task| task.kill(now_ns));
+
+        for task in self.all.iter_mut().filter(|task| task.order.slot == *slot && task.is_alive()) {
+            task.kill(now_ns);
+        }
         Ok(())
     }
 
@@ -464,14 +507,17 @@ impl Tasks {
         }
     }
 
+    /// One entry for each slot that has a live task (R13).
     pub(crate) fn inventory(&self) -> Vec<InventoryEntry> {
         let mut entries: Vec<InventoryEntry> = Vec::new();
         for task in self.all.iter().filter(|task| task.is_alive()) {
-            if !entries.iter().any(|entry| entry.slot == task.order.slot) {
-                let exclusive = task.order.binding == Binding::Exclusive;
-                let slot = task.order.slot.clone();
-                let generation = task.order.generation;
-                entries.push(InventoryEntry { slot, generation, exclusive });
+            let is_listed = entries.iter().any(|entry| entry.slot == task.order.slot);
+            if !is_listed {
+                entries.push(InventoryEntry {
+                    slot: task.order.slot.clone(),
+                    generation: task.order.generation,
+                    exclusive: task.order.binding == Binding::Exclusive,
+                });
             }
         }
         entries

@@ -52,10 +52,14 @@ enum Kept {
 
 impl<S> Default for Watch<S> {
     fn default() -> Self {
-        let busy = Vec::new();
-        let listed = Vec::new();
-        let former = Vec::new();
-        Self { busy, listed, former, kept: Kept::No, polled: Vec::new(), ready: Vec::new() }
+        Self {
+            busy: Vec::new(),
+            listed: Vec::new(),
+            former: Vec::new(),
+            kept: Kept::No,
+            polled: Vec::new(),
+            ready: Vec::new(),
+        }
     }
 }
 
@@ -87,11 +91,11 @@ impl<S: Copy + PartialEq> Watch<S> {
 
     /// Completes the list. This takes time with many descriptors, so compute the timeout afterwards.
     pub(super) fn end(&mut self) {
-        self.kept = match std::mem::replace(&mut self.kept, Kept::No) {
-            _ if self.listed != self.former => Kept::No,
-            Kept::No => self.hand_over().map_or(Kept::Refused, Kept::ByKernel),
-            kept => kept,
-        };
+        if self.listed != self.former {
+            self.kept = Kept::No;
+        } else if matches!(self.kept, Kept::No) {
+            self.kept = self.hand_over().map_or(Kept::Refused, Kept::ByKernel);
+        }
     }
 
     /// Blocks until a descriptor is ready or the timeout expires. `None` means no timeout.
@@ -99,6 +103,7 @@ impl<S: Copy + PartialEq> Watch<S> {
         let pollfd = |fd, events| libc::pollfd { fd, events, revents: 0 };
         self.polled.clear();
         self.polled.extend(self.busy.iter().map(|entry| pollfd(entry.fd, entry.events)));
+
         // Poll the epoll descriptor itself, because `ppoll` has nanosecond resolution and `epoll_wait` does not.
         match &self.kept {
             Kept::ByKernel(epoll) => self.polled.push(pollfd(epoll.0.as_raw_fd(), libc::POLLIN)),
@@ -106,6 +111,7 @@ impl<S: Copy + PartialEq> Watch<S> {
                 self.polled.extend(self.listed.iter().map(|entry| pollfd(entry.fd, entry.events)));
             }
         }
+
         kernel::poll_for(&mut self.polled, timeout)?;
         self.find_ready()
     }
@@ -118,23 +124,26 @@ impl<S: Copy + PartialEq> Watch<S> {
     fn find_ready(&mut self) -> io::Result<()> {
         let Self { busy, listed, kept, polled, ready, .. } = self;
         ready.clear();
+
         let (of_busy, of_list) = polled.split_at(busy.len());
         let is_ready =
             |(polled, entry): (&libc::pollfd, &Entry<S>)| (polled.revents != 0).then_some(entry.source);
         ready.extend(of_busy.iter().zip(busy.iter()).filter_map(is_ready));
+
         match kept {
             Kept::ByKernel(epoll) if of_list.iter().any(|polled| polled.revents != 0) => {
                 let mut events = [EpollEvent::empty(); EVENTS_A_TURN];
                 let count = epoll.wait(&mut events, EpollTimeout::ZERO)?;
+
+                // An event's data is its position in the list, which is the order in which sources are handled.
                 events[..count].sort_unstable_by_key(EpollEvent::data);
-                let place = |event: &EpollEvent| usize::try_from(event.data()).ok();
-                ready.extend(
-                    events[..count]
-                        .iter()
-                        .filter_map(place)
-                        .filter_map(|at| listed.get(at))
-                        .map(|e| e.source),
-                );
+                for event in &events[..count] {
+                    if let Ok(position) = usize::try_from(event.data())
+                        && let Some(entry) = listed.get(position)
+                    {
+                        ready.push(entry.source);
+                    }
+                }
             }
             Kept::ByKernel(_) => {}
             Kept::No | Kept::Refused => ready.extend(of_list.iter().zip(listed.iter()).filter_map(is_ready)),

@@ -42,7 +42,8 @@ pub(super) fn has_stopped(thread: &Path, has_volume: bool) -> io::Result<bool> {
 /// The file on which the thread is blocked, as the target of its link in `/proc`.
 pub(super) fn blocking_file(thread: &Path) -> Option<PathBuf> {
     let State::Blocked = state(thread).ok()? else { return None };
-    fs::read_link(thread.join(format!("fd/{}", system_call(thread)?.1))).ok()
+    let call = system_call(thread)?;
+    fs::read_link(thread.join(format!("fd/{}", call.fd))).ok()
 }
 
 enum State {
@@ -53,7 +54,9 @@ enum State {
 
 fn state(thread: &Path) -> io::Result<State> {
     let status = fs::read(thread.join("status"))?;
-    Ok(match field(&String::from_utf8_lossy(&status), "State:").and_then(|state| state.chars().next()) {
+    let letter = field(&String::from_utf8_lossy(&status), "State:").and_then(|state| state.chars().next());
+
+    Ok(match letter {
         None | Some('R') => State::Running,
         // The freeze has ended every interruptible sleep.
         Some('S' | 'T' | 't' | 'Z' | 'X') => State::Stopped,
@@ -61,11 +64,22 @@ fn state(thread: &Path) -> io::Result<State> {
     })
 }
 
-/// The number of the call in progress, and its first argument if that can be a descriptor.
-fn system_call(thread: &Path) -> Option<(libc::c_long, u32)> {
+/// A system call in progress.
+struct SystemCall {
+    number: libc::c_long,
+    /// The first argument, which is a descriptor only for some calls.
+    fd: u32,
+}
+
+/// The thread's call in progress, if its first argument can be a descriptor.
+fn system_call(thread: &Path) -> Option<SystemCall> {
     let call = fs::read_to_string(thread.join("syscall")).ok()?;
     let mut words = call.split(' ');
-    Some((words.next()?.parse().ok()?, u32::from_str_radix(words.next()?.strip_prefix("0x")?, 16).ok()?))
+
+    let number = words.next()?.parse().ok()?;
+    let first_argument = words.next()?.strip_prefix("0x")?;
+    let fd = u32::from_str_radix(first_argument, 16).ok()?;
+    Some(SystemCall { number, fd })
 }
 
 fn waits_for_local_file(thread: &Path) -> Option<bool> {
@@ -73,14 +87,17 @@ fn waits_for_local_file(thread: &Path) -> Option<bool> {
     let is_local =
         |mount: &Mount| mount.point.starts_with("/proc") || LOCAL.split(' ').any(|kind| kind == mount.kind);
     let mounts = mount_table::read_of(thread).ok()?;
+
     // After chroot(2), the table can lack the mount of the root directory.
     if mounts.iter().all(is_local) && mounts.iter().any(|mount| mount.point == Path::new("/")) {
         return Some(true);
     }
-    let (_, fd) = system_call(thread).filter(|(number, _)| ON_ONE_FILE.contains(number))?;
-    let file = fs::read_to_string(thread.join(format!("fdinfo/{fd}"))).ok()?;
-    let id: u64 = field(&file, "mnt_id:")?.parse().ok()?;
-    mounts.iter().find(|mount| mount.id == id).map(is_local)
+
+    // Another mount may be shared with other hosts, so the call must be on one file of a local mount.
+    let call = system_call(thread).filter(|call| ON_ONE_FILE.contains(&call.number))?;
+    let fd_info = fs::read_to_string(thread.join(format!("fdinfo/{}", call.fd))).ok()?;
+    let mount_id: u64 = field(&fd_info, "mnt_id:")?.parse().ok()?;
+    mounts.iter().find(|mount| mount.id == mount_id).map(is_local)
 }
 
 fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {

@@ -49,24 +49,37 @@ pub(super) struct Connections {
 impl Connections {
     pub(super) fn of(processes: impl IntoIterator<Item = Pid>) -> Self {
         let until_ns = clock::now().boottime_ns + LIMIT_NS;
-        let mut found = Self::default();
         let processes = Vec::from_iter(processes);
-        // A thread that has a page fault in a call on a socket holds the socket's lock, for which the guard must not wait.
-        let threads =
-            processes.iter().filter_map(|process| fs::read_dir(format!("/proc/{process}/task")).ok());
-        let mut seen = threads.flatten().filter_map(|thread| blocking_file(&thread.ok()?.path())).collect();
+
+        // A thread that has a page fault in a call on a socket holds the socket's lock, for which the guard must not wait. Such
+        // sockets are skipped as if they had been seen already.
+        let mut seen = BTreeSet::new();
+        for process in &processes {
+            let Ok(threads) = fs::read_dir(format!("/proc/{process}/task")) else { continue };
+            seen.extend(threads.flatten().filter_map(|thread| blocking_file(&thread.path())));
+        }
+
+        let mut found = Self::default();
         for process in processes {
-            let error = found.add(process, &mut seen, until_ns).err();
-            found.error = error.filter(|error| !crate::process::is_gone(error)).or(found.error.take());
+            if let Err(error) = found.add(process, &mut seen, until_ns)
+                && !crate::process::is_gone(&error)
+            {
+                found.error = Some(error);
+            }
         }
         found
     }
 
     /// Keeps the connections that the processes have accepted from other processes.
     pub(super) fn of_clients(mut self) -> Self {
-        let own: BTreeSet<_> = self.all.iter().map(|it| (it.local, it.peer)).collect();
-        let ports = &self.listening_ports;
-        self.all.retain(|it| ports.contains(&it.local.port()) && !own.contains(&(it.peer, it.local)));
+        let endpoints: BTreeSet<_> =
+            self.all.iter().map(|connection| (connection.local, connection.peer)).collect();
+
+        self.all.retain(|connection| {
+            let is_accepted = self.listening_ports.contains(&connection.local.port());
+            let is_peer_frozen = endpoints.contains(&(connection.peer, connection.local));
+            is_accepted && !is_peer_frozen
+        });
         self
     }
 
@@ -76,18 +89,19 @@ impl Connections {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             let entry = entry?;
+
             // Closing the copy of another kind of file could wait for its file system.
             let target = fs::read_link(entry.path())?;
-            if !target.as_os_str().as_encoded_bytes().starts_with(b"socket:") || !seen.insert(target) {
+            let is_socket = target.as_os_str().as_encoded_bytes().starts_with(b"socket:");
+            if !is_socket || !seen.insert(target) {
                 continue;
             }
+
             let fd = entry.file_name().to_string_lossy().parse().map_err(io::Error::other)?;
             let socket = borrow(process, fd)?;
-            let (Ok(local), Ok(SockType::Stream)) =
-                (socket.local_addr(), getsockopt(&socket, sockopt::SockType))
-            else {
-                continue;
-            };
+            let Ok(local) = socket.local_addr() else { continue };
+            let Ok(SockType::Stream) = getsockopt(&socket, sockopt::SockType) else { continue };
+
             if let Ok(peer) = socket.peer_addr() {
                 self.all.push(Connection { process, fd, local: canonical(local), peer: canonical(peer) });
             } else if getsockopt(&socket, sockopt::AcceptConn)? {
@@ -106,6 +120,7 @@ impl Connection {
     pub(super) fn abort(&self) -> io::Result<Option<(File, [u32; 2])>> {
         let socket = borrow(self.process, self.fd)?;
         let details = namespace_of(&socket).ok().zip(sequence_numbers(&socket).ok());
+
         // The family is `AF_UNSPEC`.
         let nowhere = libc::sockaddr { sa_family: 0, sa_data: [0; 14] };
         // SAFETY: the address has 16 bytes, and outlives the call.
@@ -141,8 +156,10 @@ fn sequence_numbers(socket: &TcpStream) -> nix::Result<[u32; 2]> {
         // SAFETY: both requests write one integer.
         Errno::result(unsafe { libc::ioctl(fd, request, &raw mut bytes) }).map(|_| bytes)
     };
-    let queued = [queued(UNACKNOWLEDGED_BYTES)?, queued(UNSENT_BYTES)?];
+
+    let queued_bytes = [queued(UNACKNOWLEDGED_BYTES)?, queued(UNSENT_BYTES)?];
     let reuses_address = getsockopt(socket, sockopt::ReuseAddr)?;
+
     let mut end = 0_u32;
     let mut length = 4;
     set(libc::TCP_REPAIR, REPAIR_ON)?;
@@ -152,8 +169,11 @@ fn sequence_numbers(socket: &TcpStream) -> nix::Result<[u32; 2]> {
             libc::getsockopt(fd, libc::SOL_TCP, libc::TCP_QUEUE_SEQ, (&raw mut end).cast(), &raw mut length)
         })
     });
+
     // A socket in repair mode would send no reset. Leaving that mode clears `SO_REUSEADDR`.
     set(libc::TCP_REPAIR, REPAIR_OFF_WITHOUT_PROBE)?;
     setsockopt(socket, sockopt::ReuseAddr, &reuses_address)?;
-    read.map(|_| queued.map(|bytes| end.wrapping_sub(bytes)))
+
+    read?;
+    Ok(queued_bytes.map(|bytes| end.wrapping_sub(bytes)))
 }

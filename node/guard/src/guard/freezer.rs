@@ -63,18 +63,25 @@ impl Freezer {
     /// # Errors
     /// If the task's processes cannot be listed, or one is in a cgroup that cannot be frozen or filtered.
     pub(crate) fn prove(&mut self) -> io::Result<bool> {
-        // This comes first: a process that still runs could fork after the list below has passed it.
+        // This comes first: a process that still runs could fork after the list below has passed it. Every cgroup is read, because
+        // that resets its event.
         let mut have_stopped = true;
         for cgroup in &self.cgroups {
-            have_stopped &= cgroup.has_stopped()? || is_asleep(&cgroup.path, self.has_volume)?;
+            let has_stopped = cgroup.has_stopped()? || is_asleep(&cgroup.path, self.has_volume)?;
+            if !has_stopped {
+                have_stopped = false;
+            }
         }
+
         for (path, processes) in self.outside()? {
             have_stopped = false;
+            // Freezing a shared cgroup would also stop processes that do not belong to the task.
             if self.cgroups.len() >= CGROUPS_MAX || !contains_only(&path, &namespaces(&processes))? {
                 return Err(io::Error::other(format!("one of its processes is in {}", path.display())));
             }
             self.cgroups.push(Frozen::freeze(&path)?);
         }
+
         // This comes last, because a running process would get errors from its sockets.
         if have_stopped && let Some(filter) = &self.filter {
             for cgroup in self.cgroups.iter_mut().filter(|cgroup| cgroup.attached.is_none()) {
@@ -87,15 +94,18 @@ impl Freezer {
 
     /// The processes in the frozen cgroups; `None` if they cannot be listed.
     pub(crate) fn processes(&self) -> Option<Vec<Pid>> {
-        let mut all = Vec::new();
-        let mut add = |pid: &str| {
-            all.extend(pid.parse().map(Pid::from_raw));
+        let mut pids = Vec::new();
+        let mut collect = |pid: &str| {
+            if let Ok(pid) = pid.parse() {
+                pids.push(Pid::from_raw(pid));
+            }
             Ok(true)
         };
+
         for cgroup in &self.cgroups {
-            all_members(&cgroup.path, "cgroup.procs", &mut add).ok()?;
+            all_members(&cgroup.path, "cgroup.procs", &mut collect).ok()?;
         }
-        Some(all)
+        Some(pids)
     }
 
     /// Leaves the filter on the task's own cgroup, which is never reused. Sockets that the task has closed may still have data.
@@ -109,29 +119,39 @@ impl Freezer {
     /// The reason why the task may be running.
     pub(crate) fn verify(&self) -> io::Result<()> {
         for cgroup in &self.cgroups {
-            // The result does not count: it is briefly false while a killed process exits, such as a late health check.
+            // This only resets the event. The result is briefly false while a killed process exits, such as a late health check.
             cgroup.has_stopped()?;
-            if fs::read_to_string(cgroup.path.join("cgroup.freeze"))?.trim() != "1" {
-                return Err(io::Error::other(format!(
-                    "another program has thawed {}",
-                    cgroup.path.display()
-                )));
+
+            let freeze = fs::read_to_string(cgroup.path.join("cgroup.freeze"))?;
+            if freeze.trim() != "1" {
+                let path = cgroup.path.display();
+                return Err(io::Error::other(format!("another program has thawed {path}")));
             }
         }
-        match self.outside()?.keys().next() {
-            Some(path) => {
-                Err(io::Error::other(format!("one of its processes has moved to {}", path.display())))
-            }
-            None => Ok(()),
+
+        if let Some(path) = self.outside()?.keys().next() {
+            return Err(io::Error::other(format!("one of its processes has moved to {}", path.display())));
         }
+        Ok(())
     }
 
     /// Detaches all filters, then thaws all cgroups, and returns the first error.
     pub(crate) fn thaw(self) -> io::Result<()> {
-        let detached = self.cgroups.iter().filter_map(|it| Some(it.attached.as_ref()?.detach(&it.path)));
-        let thawed = self.cgroups.iter().map(|cgroup| set_freeze(&cgroup.path, b"0"));
-        let results: Vec<_> = detached.chain(thawed).collect();
-        results.into_iter().collect()
+        let mut outcome = Ok(());
+
+        // The filters go first, because a running process would get errors from its sockets.
+        for cgroup in &self.cgroups {
+            if let Some(filter) = &cgroup.attached {
+                let detached = filter.detach(&cgroup.path);
+                outcome = outcome.and(detached);
+            }
+        }
+
+        for cgroup in &self.cgroups {
+            let thawed = set_freeze(&cgroup.path, b"0");
+            outcome = outcome.and(thawed);
+        }
+        outcome
     }
 
     /// The descriptors that report `POLLPRI` when a cgroup stops or runs. [`Self::prove`] and [`Self::verify`] reset them.
@@ -141,19 +161,23 @@ impl Freezer {
 
     /// The processes of the PID namespace that are neither in a frozen cgroup nor the init's helpers.
     fn outside(&self) -> io::Result<Processes> {
+        // The task's own `/proc` lists exactly its PID namespace. It is recognized by having the init as PID 1.
         let init = PathBuf::from(format!("/proc/{}", self.init));
-        let inside = init.join("root/proc");
-        if fs::read_link(inside.join("1/ns/pid"))? != fs::read_link(init.join("ns/pid"))? {
+        let task_proc = init.join("root/proc");
+        if fs::read_link(task_proc.join("1/ns/pid"))? != fs::read_link(init.join("ns/pid"))? {
             return Err(io::Error::other("it has no private /proc"));
         }
-        let of_helpers = cgroup_of(&init)?;
+
+        let helpers_cgroup = cgroup_of(&init)?;
         let mut found = Processes::new();
-        for entry in fs::read_dir(&inside)? {
+        for entry in fs::read_dir(&task_proc)? {
             let entry = entry?;
-            if !entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit) {
+            let is_process = entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit);
+            if !is_process {
                 continue;
             }
-            match self.unfrozen_cgroup(&entry.path(), &of_helpers) {
+
+            match self.unfrozen_cgroup(&entry.path(), &helpers_cgroup) {
                 Ok(Some(cgroup)) => found.entry(cgroup).or_default().push(entry.path()),
                 Ok(None) => {}
                 Err(error) if is_gone(&error) => {}
@@ -163,11 +187,21 @@ impl Freezer {
         Ok(found)
     }
 
-    fn unfrozen_cgroup(&self, process: &Path, of_helpers: &Path) -> io::Result<Option<PathBuf>> {
+    /// The cgroup of a process, unless that is frozen or the process is one of the init's helpers.
+    fn unfrozen_cgroup(&self, process: &Path, helpers_cgroup: &Path) -> io::Result<Option<PathBuf>> {
+        // A freeze includes the descendants of a cgroup.
         let cgroup = cgroup_of(process)?;
-        let is_harmless = self.cgroups.iter().any(|frozen| cgroup.starts_with(&frozen.path))
-            || (cgroup == of_helpers && HELPERS.contains(&fs::read_to_string(process.join("comm"))?.trim()));
-        Ok((!is_harmless).then_some(cgroup))
+        if self.cgroups.iter().any(|frozen| cgroup.starts_with(&frozen.path)) {
+            return Ok(None);
+        }
+
+        if cgroup == helpers_cgroup {
+            let name = fs::read_to_string(process.join("comm"))?;
+            if HELPERS.contains(&name.trim()) {
+                return Ok(None);
+            }
+        }
+        Ok(Some(cgroup))
     }
 }
 
@@ -228,6 +262,7 @@ fn all_members(
             Ok(false) | Err(_) => return Ok(false),
         }
     }
+
     for entry in fs::read_dir(cgroup)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() && !all_members(&entry.path(), list, holds)? {

@@ -41,6 +41,7 @@ impl PacketFilter {
             &address(program.as_ptr().cast()),
             &address(license.as_ptr().cast()),
         ];
+
         // Before Linux 5.11, the programs of all of root's processes count against this limit.
         let (soft, hard) = getrlimit(Resource::RLIMIT_MEMLOCK)?;
         let _may_suffice = setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY);
@@ -63,10 +64,14 @@ impl PacketFilter {
 
     fn call(&self, command: libc::c_int, cgroup: &Path, flags: u32) -> io::Result<()> {
         let directory = File::open(cgroup)?;
-        let [target, program] = [directory.as_raw_fd(), self.0.as_raw_fd()].map(RawFd::cast_unsigned);
-        DIRECTIONS.into_iter().try_for_each(|direction| {
-            bpf(command, [target, program, direction, flags].map(u32::to_ne_bytes).as_flattened()).map(drop)
-        })
+        let target = directory.as_raw_fd().cast_unsigned();
+        let program = self.0.as_raw_fd().cast_unsigned();
+
+        for direction in DIRECTIONS {
+            let attributes = [target, program, direction, flags].map(u32::to_ne_bytes);
+            bpf(command, attributes.as_flattened())?;
+        }
+        Ok(())
     }
 }
 

@@ -59,6 +59,7 @@ impl Resets {
         let mut sockets = Sockets::new();
         let mut count = 0;
         let until_ns = clock::now().boottime_ns + LIMIT_NS;
+
         for connection in all {
             if clock::now().boottime_ns > until_ns {
                 error = Some(io::ErrorKind::TimedOut.into());
@@ -69,6 +70,7 @@ impl Resets {
                 Err(cause) => error = Some(cause),
             }
         }
+
         match &error {
             Some(error) => report!("cannot reset all connections of {owner}, only {count}: {error}"),
             None if count > 0 => report!("connections of {owner} that were reset: {count}"),
@@ -79,11 +81,14 @@ impl Resets {
 
     fn abort_one(&mut self, connection: Connection, sockets: &mut Sockets) -> io::Result<()> {
         let Some((namespace, sequence_numbers)) = connection.abort()? else { return Ok(()) };
+
         let is_ipv4 = connection.peer.is_ipv4();
-        let socket = Rc::clone(match sockets.entry((namespace.metadata()?.ino(), is_ipv4)) {
+        let namespace_inode = namespace.metadata()?.ino();
+        let socket = Rc::clone(match sockets.entry((namespace_inode, is_ipv4)) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(Rc::new(raw_socket(&namespace, is_ipv4)?)),
         });
+
         let reset = Reset { socket, connection, sequence_numbers, due_ns: 0, repeats: REPEATS };
         self.send(reset, clock::now().boottime_ns);
         Ok(())
@@ -91,12 +96,15 @@ impl Resets {
 
     /// Takes over the repetitions of `other`.
     pub(super) fn adopt(&mut self, other: Self) {
-        self.queue.extend(other.queue.into_iter().take(QUEUE_MAX - self.queue.len()));
+        let room = QUEUE_MAX - self.queue.len();
+        self.queue.extend(other.queue.into_iter().take(room));
     }
 
     /// Makes all resets due, because the network has returned.
     pub(super) fn repeat_now(&mut self) {
-        self.queue.iter_mut().for_each(|reset| reset.due_ns = 0);
+        for reset in &mut self.queue {
+            reset.due_ns = 0;
+        }
     }
 
     /// When [`Self::repeat`] has something to do, on `CLOCK_BOOTTIME`.
@@ -108,8 +116,14 @@ impl Resets {
     pub(super) fn repeat(&mut self, now_ns: u64, is_suspended: bool) {
         for _ in 0..BATCH {
             let is_due = self.due_at_ns().is_some_and(|at_ns| at_ns <= now_ns);
-            let Some(mut reset) = is_due.then(|| self.queue.pop_front()).flatten() else { return };
-            reset.repeats -= u8::from(!is_suspended);
+            if !is_due {
+                return;
+            }
+
+            let Some(mut reset) = self.queue.pop_front() else { return };
+            if !is_suspended {
+                reset.repeats -= 1;
+            }
             self.send(reset, now_ns);
         }
         self.paused_until_ns = clock::now().boottime_ns + BATCH_PAUSE_NS;
@@ -120,12 +134,18 @@ impl Resets {
         let [lowest, highest] = reset.sequence_numbers;
         let mut host = *peer;
         host.set_port(0);
-        // A peer accepts only the exact number. If it expects one in between, it sends an ACK, which the address's owner resets.
-        for number in [Some(highest), (lowest != highest).then_some(lowest)].into_iter().flatten() {
-            let bytes = segment::reset(*local, *peer, number);
-            let to = SockaddrStorage::from(host);
+        let to = SockaddrStorage::from(host);
+        let send_with = |sequence_number| {
+            let bytes = segment::reset(*local, *peer, sequence_number);
             let _is_repeated = socket::sendto(reset.socket.as_raw_fd(), &bytes, &to, MsgFlags::MSG_DONTWAIT);
+        };
+
+        // A peer accepts only the exact number. If it expects one in between, it sends an ACK, which the address's owner resets.
+        send_with(highest);
+        if lowest != highest {
+            send_with(lowest);
         }
+
         if reset.repeats > 0 && self.queue.len() < QUEUE_MAX {
             self.queue.push_back(Reset { due_ns: now_ns + REPEAT_EVERY_NS, ..reset });
         }
@@ -138,10 +158,12 @@ fn raw_socket(namespace: &File, is_ipv4: bool) -> io::Result<OwnedFd> {
     let own = File::open("/proc/thread-self/ns/net")?;
     // This proves that the guard may return.
     enter(&own)?;
+
     enter(namespace)?;
     let family = if is_ipv4 { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let opened = socket::socket(family, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::Raw);
     until_known("that the guard is in its own network namespace", || Ok(enter(&own)?));
+
     let opened = opened?;
     let _keeps_the_default = socket::setsockopt(&opened, sockopt::SndBufForce, &SEND_BUFFER_BYTES);
     Ok(opened)

@@ -70,15 +70,18 @@ impl Task {
     ) -> io::Result<()> {
         let spec = &self.order.spec;
         let is_holder = !spec.withdraws && self.holds_data();
+
         let freezer = if is_holder {
             None
         } else if spec.withdraws {
             withdrawal::send(self.withdrawal_socket()?, Order::Withdraw(number))?;
             None
         } else {
-            let (init, cgroup) = self.init.zip(self.cgroup.as_ref()).ok_or(io::ErrorKind::NotFound)?;
+            let init = self.init.ok_or(io::ErrorKind::NotFound)?;
+            let cgroup = self.cgroup.as_ref().ok_or(io::ErrorKind::NotFound)?;
             Some(Freezer::freeze(init.pid(), &cgroup.path, spec.among_held, filter.cloned())?)
         };
+
         self.suspended = Some(Suspended {
             began_ns,
             freezer,
@@ -95,31 +98,40 @@ impl Task {
     /// # Errors
     /// If the proof no longer holds. The task then counts as running.
     pub(crate) fn inspect(&mut self, number: u64) -> io::Result<()> {
-        let Some(Suspended { freezer, is_proven, is_reported, .. }) = &mut self.suspended else {
-            return Ok(());
-        };
-        let found = match (freezer, *is_proven) {
-            // The obstacle may pass, and the lease may still be renewed.
-            (Some(freezer), false) => Ok(freezer.prove().unwrap_or_else(|error| {
-                if !std::mem::replace(is_reported, true) {
-                    report!("cannot freeze task {} of {}: {error}", self.order.task, self.order.slot);
+        let Some(suspended) = &mut self.suspended else { return Ok(()) };
+
+        match &mut suspended.freezer {
+            Some(freezer) if suspended.is_proven => {
+                if let Err(error) = freezer.verify() {
+                    suspended.is_proven = false;
+                    return Err(error);
                 }
-                false
-            })),
-            (Some(freezer), true) => freezer.verify().map(|()| true),
-            (None, false) => Ok(self
-                .withdrawal
-                .as_ref()
-                .is_some_and(|socket| withdrawal::is_confirmed(socket.as_fd(), number))),
-            (None, true) => Ok(true),
-        };
-        *is_proven = matches!(found, Ok(true));
-        found.map(drop)
+            }
+            Some(freezer) => match freezer.prove() {
+                Ok(is_proven) => suspended.is_proven = is_proven,
+                // This is no reason to kill yet: the cause may pass, and the lease may still be renewed.
+                Err(error) => {
+                    if !suspended.is_reported {
+                        suspended.is_reported = true;
+                        report!("cannot freeze task {} of {}: {error}", self.order.task, self.order.slot);
+                    }
+                }
+            },
+            // A holder needs no proof, and a withdrawal lasts until the guard orders its end.
+            None if suspended.is_proven => {}
+            None => {
+                if let Some(socket) = &self.withdrawal {
+                    suspended.is_proven = withdrawal::is_confirmed(socket.as_fd(), number);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Lets the task run again. The grace period of a stop in progress is extended by the duration of the suspension.
     pub(crate) fn resume(&mut self, duration_ns: u64) -> io::Result<()> {
         self.kill_at_ns = self.kill_at_ns.map(|at_ns| at_ns.saturating_add(duration_ns));
+
         match self.suspended.take() {
             Some(Suspended { freezer: Some(freezer), .. }) => freezer.thaw(),
             Some(Suspended { freezer: None, .. }) if self.order.spec.withdraws => {
@@ -131,36 +143,38 @@ impl Task {
 
     /// Its processes, if they are proven to be frozen and are not being killed.
     pub(crate) fn frozen_processes(&self) -> Option<Vec<Pid>> {
-        let suspended = self.suspended.as_ref().filter(|suspended| suspended.is_proven && !self.doomed)?;
-        suspended.freezer.as_ref()?.processes()
+        if !self.is_proven() || self.doomed {
+            return None;
+        }
+        self.freezer()?.processes()
     }
 
     /// Precedes the kill of a frozen task. Closing its sockets would deliver their queued data.
     pub(crate) fn reset_connections(&mut self) {
-        if let (Some(processes), Some(suspended)) = (self.frozen_processes(), &mut self.suspended) {
-            let owner = format!("task {} of {}", self.order.task, self.order.slot);
-            suspended.resets.abort(Connections::of(processes), &owner);
-            suspended.is_disconnected = true;
-        }
+        let Some(processes) = self.frozen_processes() else { return };
+        let Some(suspended) = &mut self.suspended else { return };
+
+        let owner = format!("task {} of {}", self.order.task, self.order.slot);
+        suspended.resets.abort(Connections::of(processes), &owner);
+        suspended.is_disconnected = true;
     }
 
     /// Thaws the cgroups of a task whose processes have all exited, so that a container engine can reuse or remove its own.
     /// Returns the resets that are to be repeated.
     pub(crate) fn forget_suspension(&mut self) -> Resets {
         self.withdrawal = None;
-        let Some(Suspended { freezer: Some(mut freezer), resets, is_disconnected, began_ns, .. }) =
-            self.suspended.take()
-        else {
-            return Resets::default();
-        };
-        let suspended_ms = crate::clock::now().boottime_ns.saturating_sub(began_ns) / 1_000_000;
-        // Otherwise a timer that was not postponed has killed it, as in R4, and its peers need the FINs of its sockets.
-        if is_disconnected || suspended_ms >= self.order.spec.suspend_ms {
+        let Some(suspended) = self.suspended.take() else { return Resets::default() };
+        let Some(mut freezer) = suspended.freezer else { return Resets::default() };
+
+        // If neither holds, a timer that was not postponed has killed the task, as in R4, and its peers need the FINs of its sockets.
+        let suspended_ms = crate::clock::now().boottime_ns.saturating_sub(suspended.began_ns) / 1_000_000;
+        if suspended.is_disconnected || suspended_ms >= self.order.spec.suspend_ms {
             freezer.keep_own_filter();
         }
-        // The engine may have removed them already.
+
+        // The engine may have removed the cgroups already.
         let _removed = freezer.thaw();
-        resets
+        suspended.resets
     }
 
     /// The time from which a grace period counts. It stands still during a suspension, whose duration [`Self::resume`] adds.
@@ -170,13 +184,21 @@ impl Task {
 
     /// When a graceful stop escalates to SIGKILL. That time does not pass during a suspension.
     pub(crate) fn grace_ends_ns(&self) -> Option<u64> {
-        self.kill_at_ns.filter(|_| self.suspended.is_none())
+        if self.suspended.is_some() {
+            return None;
+        }
+        self.kill_at_ns
     }
 
     /// See [`Freezer::event_fds`].
     pub(crate) fn freezer_fds(&self) -> impl Iterator<Item = RawFd> {
-        let suspended = self.suspended.as_ref().filter(|_| !self.doomed);
-        suspended.and_then(|suspended| suspended.freezer.as_ref()).into_iter().flat_map(Freezer::event_fds)
+        // A doomed task is no longer inspected, so nothing would reset its events.
+        let watched = if self.doomed { None } else { self.freezer() };
+        watched.into_iter().flat_map(Freezer::event_fds)
+    }
+
+    fn freezer(&self) -> Option<&Freezer> {
+        self.suspended.as_ref()?.freezer.as_ref()
     }
 
     fn withdrawal_socket(&self) -> io::Result<BorrowedFd<'_>> {

@@ -16,6 +16,7 @@ use muster_core::time::HostInstant;
 
 use super::Guard;
 use super::connections::Connections;
+use super::shims::Shim;
 use super::tasks::Task;
 use crate::clock;
 use crate::launch::Isolation;
@@ -45,9 +46,11 @@ pub(super) struct Suspension {
     began: HostInstant,
     /// When tasks without a proof are killed if other slots under their shim would otherwise die. On `CLOCK_BOOTTIME`.
     give_up_at_ns: u64,
+    /// When to verify the proofs next.
     verify_at_ns: u64,
     /// Since when the lease has allowed a resume.
     resuming_since_ns: Option<u64>,
+    /// When to disconnect the clients of the frozen tasks. `None` once that is done.
     reset_clients_at_ns: Option<u64>,
 }
 
@@ -56,9 +59,16 @@ impl Suspension {
         now.boottime_ns.saturating_sub(self.began.boottime_ns)
     }
 
+    /// When the task reaches its `suspend_for`, on `CLOCK_BOOTTIME`.
     fn ends_ns(&self, task: &Task) -> u64 {
-        self.began.boottime_ns.saturating_add(task.order.spec.suspend_ms.saturating_mul(NS_PER_MS))
+        let limit_ns = task.order.spec.suspend_ms.saturating_mul(NS_PER_MS);
+        self.began.boottime_ns.saturating_add(limit_ns)
     }
+}
+
+/// Whether the task is killed at lease expiry, for its own sake or with its shim.
+fn depends_on_lease(task: &Task, bound_shims: &BTreeSet<u64>) -> bool {
+    task.ends_with_lease() || bound_shims.contains(&task.shim)
 }
 
 impl Guard {
@@ -70,29 +80,43 @@ impl Guard {
         }
         let must_suspend = session.lease.must_suspend(now);
         let may_resume = session.lease.may_resume(now);
+
         if self.suspension.is_none() && must_suspend && self.has_suspendable_tasks() {
             self.begin_suspension(now);
         }
         if self.suspension.is_none() {
             return;
         }
+
         if may_resume { self.resume(now) } else { self.hold(now) }
     }
 
     /// The time until [`Self::advance_suspension`] has something to do.
     pub(super) fn suspension_due_in(&mut self, now: HostInstant) -> Option<Duration> {
-        let Some(suspension) = &self.suspension else {
-            let has_tasks = self.has_suspendable_tasks();
-            let lease = &mut self.session.as_mut().filter(|_| has_tasks)?.lease;
-            let is_active = lease.phase(now) == Phase::Active;
-            return lease.suspend_at().filter(|_| is_active).map(|at| at.shortest_since(now));
-        };
-        let is_unsettled = |task: &Task| task.is_suspended() && !task.is_proven();
-        let is_hurried = suspension.resuming_since_ns.is_some()
+        let Some(suspension) = &self.suspension else { return self.freeze_due_in(now) };
+
+        let awaits_proof = |task: &Task| task.is_suspended() && !task.is_proven();
+        let must_poll = suspension.resuming_since_ns.is_some()
             || now.boottime_ns <= suspension.give_up_at_ns
-            || self.tasks.all.iter().any(is_unsettled)
-            || self.shims.bound().any(super::shims::Shim::is_ending);
-        Some(if is_hurried { FAST_POLL_INTERVAL } else { clock::until(now, suspension.verify_at_ns) })
+            || self.tasks.all.iter().any(awaits_proof)
+            || self.shims.bound().any(Shim::is_ending);
+        if must_poll {
+            return Some(FAST_POLL_INTERVAL);
+        }
+        Some(clock::until(now, suspension.verify_at_ns))
+    }
+
+    /// The time until a suspension begins unless the lease is renewed.
+    fn freeze_due_in(&mut self, now: HostInstant) -> Option<Duration> {
+        if !self.has_suspendable_tasks() {
+            return None;
+        }
+
+        let lease = &mut self.session.as_mut()?.lease;
+        if lease.phase(now) != Phase::Active {
+            return None;
+        }
+        lease.suspend_at().map(|suspend_at| suspend_at.shortest_since(now))
     }
 
     pub(super) fn suspension_status(&self, now: HostInstant) -> Suspensions {
@@ -102,9 +126,8 @@ impl Guard {
 
     /// See [`crate::protocol::LeaseStatus::without_suspension`].
     pub(super) fn slots_without_suspension(&self) -> Vec<SlotId> {
-        Vec::from_iter(
-            self.slots(|task| task.order.binding != Binding::Free && task.order.spec.suspend_ms == 0),
-        )
+        let slots = self.slots(|task| task.order.binding != Binding::Free && task.order.spec.suspend_ms == 0);
+        slots.into_iter().collect()
     }
 
     /// Whether the slot has a shim whose timer may be postponed, so that nothing may start under it and its role may not change.
@@ -120,10 +143,11 @@ impl Guard {
     /// Kills the tasks of a slot that depend on the lease, without thawing them. A holder comes after its users (V6).
     pub(super) fn kill_lapsed(&mut self, slot: &SlotId) {
         let now_ns = clock::now().boottime_ns;
-        let bound = self.bound_shims();
-        let depends = |task: &Task| task.ends_with_lease() || bound.contains(&task.shim);
+        let bound_shims = self.bound_shims();
+
+        // The table is in start order, and a holder starts before its users.
         for task in self.tasks.all.iter_mut().rev() {
-            if task.order.slot == *slot && task.is_alive() && depends(task) {
+            if task.order.slot == *slot && task.is_alive() && depends_on_lease(task, &bound_shims) {
                 task.lapsed = true;
                 task.kill(now_ns);
             }
@@ -147,11 +171,16 @@ impl Guard {
 
     fn kill_slots(&mut self, slots: BTreeSet<SlotId>, why: &str) {
         for slot in slots {
-            self.kill_lapsed(&slot);
-            report!("killing {slot}: {why}");
+            self.kill_slot(&slot, why);
         }
     }
 
+    fn kill_slot(&mut self, slot: &SlotId, why: &str) {
+        self.kill_lapsed(slot);
+        report!("killing {slot}: {why}");
+    }
+
+    /// Starts to freeze the eligible slots. Their timers are postponed only later, on proof.
     fn begin_suspension(&mut self, now: HostInstant) {
         let Some(session) = &self.session else { return };
         let half_lead_ns = u64::try_from(session.lease.suspension_lead().as_nanos() / 2).unwrap_or(0);
@@ -165,16 +194,22 @@ impl Guard {
             resuming_since_ns: None,
             reset_clients_at_ns: Some(now.boottime_ns + CLIENTS_WAIT_NS),
         });
+
         // The timers fire early by a share of the time that remained when they were armed.
         self.arm_bound_shims(now);
         self.tasks.pause_attempts(now.boottime_ns);
-        let bound = self.bound_shims();
-        let excluded = self.slots(|task| bound.contains(&task.shim) && !task.can_be_suspended());
-        let is_included = |task: &&mut Task| {
-            task.has_processes() && bound.contains(&task.shim) && !excluded.contains(&task.order.slot)
-        };
+
+        // A slot is suspended as a whole, so one ineligible task excludes the others.
+        let bound_shims = self.bound_shims();
+        let excluded_slots = self.slots(|task| bound_shims.contains(&task.shim) && !task.can_be_suspended());
         let filter = self.packet_filter.as_ref().and_then(|loaded| loaded.as_ref().ok());
-        for task in self.tasks.all.iter_mut().filter(is_included) {
+        for task in &mut self.tasks.all {
+            let is_included = task.has_processes()
+                && bound_shims.contains(&task.shim)
+                && !excluded_slots.contains(&task.order.slot);
+            if !is_included {
+                continue;
+            }
             if let Err(error) = task.suspend(number, now.boottime_ns, filter) {
                 report!("cannot suspend task {} of {}: {error}", task.order.task, task.order.slot);
             }
@@ -183,16 +218,19 @@ impl Guard {
 
     /// Looks for the proofs of the selected tasks, or verifies them, and kills the tasks whose proof no longer holds.
     fn inspect(&mut self, which: impl Fn(&Task) -> bool) {
-        let Some(number) = self.suspension.as_ref().map(|suspension| suspension.number) else { return };
-        let tasks = self.tasks.all.iter_mut().filter(|task| task.is_suspended() && which(task));
-        let failed = tasks.filter_map(|task| {
-            let error = task.inspect(number).err()?;
-            // It may be running, so it must not wait until the connections of frozen tasks have been reset.
-            task.kill(clock::now().boottime_ns);
-            Some((error, task.order.slot.clone()))
-        });
-        for (error, slot) in failed.collect::<Vec<_>>() {
-            self.kill_slots([slot].into(), &format!("it is not frozen: {error}"));
+        let Some(suspension) = &self.suspension else { return };
+
+        let mut failed = Vec::new();
+        for task in self.tasks.all.iter_mut().filter(|task| task.is_suspended() && which(task)) {
+            if let Err(error) = task.inspect(suspension.number) {
+                // It may be running, so it must not wait until the connections of frozen tasks have been reset.
+                task.kill(clock::now().boottime_ns);
+                failed.push((task.order.slot.clone(), error));
+            }
+        }
+
+        for (slot, error) in failed {
+            self.kill_slot(&slot, &format!("it is not frozen: {error}"));
         }
     }
 
@@ -200,52 +238,76 @@ impl Guard {
     fn hold(&mut self, now: HostInstant) {
         let Some(suspension) = &mut self.suspension else { return };
         suspension.resuming_since_ns = None;
-        let is_due = suspension.verify_at_ns <= now.boottime_ns;
-        let is_late = suspension.give_up_at_ns <= now.boottime_ns;
-        self.inspect(|task| is_due || !task.is_proven());
-        let then = clock::now();
-        if is_due && let Some(suspension) = &mut self.suspension {
-            let pause_ns =
-                VERIFY_EVERY_NS.max(VERIFY_SHARE * then.boottime_ns.saturating_sub(now.boottime_ns));
-            suspension.verify_at_ns = then.boottime_ns.saturating_add(pause_ns);
+        let must_verify = suspension.verify_at_ns <= now.boottime_ns;
+        let proofs_are_overdue = suspension.give_up_at_ns <= now.boottime_ns;
+
+        // The search reads `/proc` for every process of the tasks, so the clock is read again after it.
+        self.inspect(|task| must_verify || !task.is_proven());
+        let after_search = clock::now();
+        if must_verify && let Some(suspension) = &mut self.suspension {
+            let search_ns = after_search.boottime_ns.saturating_sub(now.boottime_ns);
+            let pause_ns = VERIFY_EVERY_NS.max(VERIFY_SHARE * search_ns);
+            suspension.verify_at_ns = after_search.boottime_ns.saturating_add(pause_ns);
         }
+
         self.postpone_timers();
-        if is_late {
-            let blocks = |task: &Task, other: &Task| {
-                other.shim == task.shim && other.order.slot != task.order.slot && other.is_suspended()
-            };
-            let late = self.slots(|task| {
-                !task.is_proven() && !task.doomed && self.tasks.all.iter().any(|other| blocks(task, other))
-            });
-            self.kill_slots(late, "it has not stopped in time for the suspension");
+        if proofs_are_overdue {
+            let blocking = self.slots(|task| self.endangers_other_slots(task));
+            self.kill_slots(blocking, "it has not stopped in time for the suspension");
         }
+
         let Some(suspension) = &self.suspension else { return };
-        let expired = self.slots(|task| task.is_suspended() && suspension.ends_ns(task) <= then.boottime_ns);
+        let expired =
+            self.slots(|task| task.is_suspended() && suspension.ends_ns(task) <= after_search.boottime_ns);
         self.kill_slots(expired, "its suspension has reached the limit");
-        self.enforce_lapse(then);
-        self.reset_clients(then);
+
+        self.enforce_lapse(after_search);
+        self.reset_clients(after_search);
+    }
+
+    /// Whether the task has no proof, and shares its shim with a suspended slot that the unpostponed timer would kill too.
+    fn endangers_other_slots(&self, task: &Task) -> bool {
+        if task.is_proven() || task.doomed {
+            return false;
+        }
+        self.tasks.all.iter().any(|other| {
+            other.shim == task.shim && other.order.slot != task.order.slot && other.is_suspended()
+        })
     }
 
     /// A client whose request was acknowledged before the freeze sends nothing more, so the packet filter cannot end its wait.
     fn reset_clients(&mut self, now: HostInstant) {
         let Some(suspension) = &mut self.suspension else { return };
-        if suspension.reset_clients_at_ns.is_some_and(|at_ns| at_ns <= now.boottime_ns) {
-            let processes = self.tasks.all.iter().filter_map(Task::frozen_processes).flatten();
-            let is_done =
-                self.resets.abort(Connections::of(processes).of_clients(), "the clients of suspended tasks");
-            suspension.reset_clients_at_ns = (!is_done).then_some(now.boottime_ns + CLIENTS_WAIT_NS);
+        let Some(reset_at_ns) = suspension.reset_clients_at_ns else { return };
+        if now.boottime_ns < reset_at_ns {
+            return;
         }
+
+        let processes = self.tasks.all.iter().filter_map(Task::frozen_processes).flatten();
+        let clients = Connections::of(processes).of_clients();
+        let is_done = self.resets.abort(clients, "the clients of suspended tasks");
+
+        // The search and the aborts have a time limit, so connections may remain for another attempt.
+        suspension.reset_clients_at_ns = if is_done { None } else { Some(now.boottime_ns + CLIENTS_WAIT_NS) };
     }
 
     /// Postpones the timer of each shim under which no process can run.
     fn postpone_timers(&mut self) {
-        let (Some(session), Some(suspension)) = (&mut self.session, &self.suspension) else { return };
+        let Some(session) = &mut self.session else { return };
+        let Some(suspension) = &self.suspension else { return };
+
         for shim in self.shims.all.iter_mut().filter(|shim| shim.may_be_postponed()) {
             let tasks = self.tasks.all.iter().filter(|task| task.shim == shim.number && task.has_processes());
-            let limit_ms =
-                tasks.clone().filter(|task| task.is_suspended()).map(|task| task.order.spec.suspend_ms).max();
-            let Some(limit_ms) = limit_ms.filter(|_| tasks.clone().all(Task::is_proven)) else { continue };
+            if !tasks.clone().all(Task::is_proven) {
+                continue;
+            }
+
+            // The tasks share the timer, so it allows for the longest limit. `hold` enforces the shorter ones.
+            let limits_ms = tasks.filter(|task| task.is_suspended()).map(|task| task.order.spec.suspend_ms);
+            let Some(limit_ms) = limits_ms.max() else { continue };
             let until = suspension.began.plus_ms(limit_ms);
+
+            // The lease refuses if killing has begun in the meantime.
             if session.lease.tasks_frozen(clock::now(), until) {
                 // If the message cannot be sent, the timer fires at its previous value.
                 let _unread = shim.postpone(until.boottime_ns.saturating_add(TIMER_DELAY_NS));
@@ -255,43 +317,52 @@ impl Guard {
 
     /// Once the lease has expired, kills everything that is not suspended, and ends the session if nothing is.
     fn enforce_lapse(&mut self, now: HostInstant) {
-        if self.session.as_mut().is_none_or(|session| session.lease.phase(now) != Phase::Suspended) {
+        let Some(session) = &mut self.session else { return };
+        if session.lease.phase(now) != Phase::Suspended {
             return;
         }
-        let bound = self.bound_shims();
-        let shims = &self.shims;
+
+        // Only a postponed timer shows that all tasks under a shim were proven not to run.
+        let bound_shims = self.bound_shims();
         let is_postponed =
-            |task: &Task| shims.bound().any(|shim| shim.number == task.shim && shim.is_postponed());
-        let depends = |task: &Task| task.ends_with_lease() || bound.contains(&task.shim);
-        let running = self.slots(|task| depends(task) && !task.lapsed && !is_postponed(task));
+            |task: &Task| self.shims.bound().any(|shim| shim.number == task.shim && shim.is_postponed());
+        let running =
+            self.slots(|task| depends_on_lease(task, &bound_shims) && !task.lapsed && !is_postponed(task));
         self.kill_slots(running, "the lease has expired, and it is not suspended");
         for shim in self.shims.all.iter_mut().filter(|shim| shim.is_bound() && !shim.is_postponed()) {
             shim.end(now.boottime_ns, self.tasks.have_an_init_that_kills(shim.number));
         }
-        if (self.stopping.is_some() || !self.tasks.all.iter().any(Task::is_suspended))
-            && let Some(session) = &mut self.session
-        {
+
+        let may_still_resume = self.stopping.is_none() && self.tasks.all.iter().any(Task::is_suspended);
+        if !may_still_resume && let Some(session) = &mut self.session {
             session.lease.end(now);
         }
     }
 
     /// Arms the postponed timers for the new lease, and thaws the tasks once all of them are confirmed.
     fn resume(&mut self, now: HostInstant) {
-        let (Some(session), Some(suspension)) = (&mut self.session, &mut self.suspension) else { return };
-        let since_ns = *suspension.resuming_since_ns.get_or_insert(now.boottime_ns);
+        let Some(session) = &mut self.session else { return };
+        let Some(suspension) = &mut self.suspension else { return };
+        let resuming_since_ns = *suspension.resuming_since_ns.get_or_insert(now.boottime_ns);
         let Some(timer_ns) = session.timer_boottime_ns(now) else { return };
+
         for shim in self.shims.all.iter_mut().filter(|shim| !shim.dead) {
             if shim.is_ending() {
+                // Killing is irrevocable (R4), so it continues under the new lease.
                 shim.end(now.boottime_ns, self.tasks.have_an_init_that_kills(shim.number));
-            } else if shim.is_postponed()
-                && !shim.owes_reply()
-                && shim.arm_for_resume(timer_ns).unwrap_or(false)
-            {
-                self.tasks.wake_inits(shim.number);
+            } else if shim.is_postponed() && !shim.owes_reply() {
+                // Confirmations carry no ID, so only one may be outstanding. A failed request is repeated in the next call.
+                let is_earlier = shim.arm_for_resume(timer_ns).unwrap_or(false);
+                if is_earlier {
+                    self.tasks.wake_inits(shim.number);
+                }
             }
         }
-        if !self.shims.all.iter().all(super::shims::Shim::allows_resume) {
-            if now.boottime_ns.saturating_sub(since_ns) >= RESUME_WITHIN_NS {
+
+        // A task that ran under a postponed timer could outlast the new lease.
+        if !self.shims.all.iter().all(Shim::allows_resume) {
+            let waited_ns = now.boottime_ns.saturating_sub(resuming_since_ns);
+            if waited_ns >= RESUME_WITHIN_NS {
                 report!(
                     "session {}: a shim has not confirmed its timer, so the tasks cannot resume",
                     session.id()
@@ -300,41 +371,53 @@ impl Guard {
             }
             return;
         }
+
+        // The guard may have stalled since `now`, so the lease is checked against the current time.
         if session.lease.resume(clock::now()) {
             let duration_ns = suspension.duration_ns(now);
             self.thaw(now, duration_ns);
         }
     }
 
+    /// Lets the suspended tasks run again, and ends the suspension.
     fn thaw(&mut self, now: HostInstant, duration_ns: u64) {
         // A dead shim may have had a postponed timer, and its inits may not have exited yet.
-        let alive: BTreeSet<u64> =
+        let live_shims: BTreeSet<u64> =
             self.shims.bound().filter(|shim| !shim.dead).map(|shim| shim.number).collect();
-        let orphaned = self.slots(|task| task.is_suspended() && !alive.contains(&task.shim));
+        let orphaned = self.slots(|task| task.is_suspended() && !live_shims.contains(&task.shim));
         self.kill_slots(orphaned, "its shim has exited");
-        let tasks = self.tasks.all.iter_mut().filter(|task| task.is_suspended());
-        let failed =
-            tasks.filter_map(|task| Some((task.resume(duration_ns).err()?, task.order.slot.clone())));
-        for (error, slot) in failed.collect::<Vec<_>>() {
-            self.kill_slots([slot].into(), &format!("it cannot be resumed: {error}"));
+
+        let mut failed = Vec::new();
+        for task in self.tasks.all.iter_mut().filter(|task| task.is_suspended()) {
+            if let Err(error) = task.resume(duration_ns) {
+                failed.push((task.order.slot.clone(), error));
+            }
         }
+        for (slot, error) in failed {
+            self.kill_slot(&slot, &format!("it cannot be resumed: {error}"));
+        }
+
         self.suspension = None;
         self.resets.repeat_now();
         self.tasks.continue_attempts(now.boottime_ns);
-        let Suspensions { resumed, last_ms, total_ms, .. } = &mut self.suspensions;
-        *last_ms = duration_ns / NS_PER_MS;
-        *resumed += 1;
-        *total_ms = total_ms.saturating_add(*last_ms);
-        report!("resumed after a suspension of {last_ms} ms");
+
+        let duration_ms = duration_ns / NS_PER_MS;
+        self.suspensions.last_ms = duration_ms;
+        self.suspensions.resumed += 1;
+        self.suspensions.total_ms = self.suspensions.total_ms.saturating_add(duration_ms);
+        report!("resumed after a suspension of {duration_ms} ms");
     }
 
     /// Killing has begun. The tasks stay frozen until they are dead.
     pub(super) fn abandon_suspension(&mut self, now: HostInstant) {
-        if self.suspension.take().is_some() {
-            for slot in self.slots(Task::is_suspended) {
-                self.kill_lapsed(&slot);
-            }
-            self.tasks.continue_attempts(now.boottime_ns);
+        if self.suspension.is_none() {
+            return;
         }
+        self.suspension = None;
+
+        for slot in self.slots(Task::is_suspended) {
+            self.kill_lapsed(&slot);
+        }
+        self.tasks.continue_attempts(now.boottime_ns);
     }
 }

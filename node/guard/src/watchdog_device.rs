@@ -34,6 +34,14 @@ struct Support {
     identity: [u8; 32],
 }
 
+impl Support {
+    /// The driver's name, with a space for each byte that is not printable.
+    fn printable_identity(&self) -> String {
+        let name = self.identity.iter().take_while(|byte| **byte != 0);
+        name.map(|byte| if byte.is_ascii_graphic() { char::from(*byte) } else { ' ' }).collect()
+    }
+}
+
 /// Why a device cannot be used, with the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WatchdogError {
@@ -73,38 +81,45 @@ impl WatchdogDevice {
     /// Opens and arms the device. A watchdog that turns out to be unsuitable is disarmed again.
     pub(crate) fn arm(config: &WatchdogConfig) -> Result<Self, WatchdogError> {
         let flags = OFlag::O_WRONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
-        let file = Handle::from(open(&config.device, flags, Mode::empty()).map_err(|errno| match errno {
-            Errno::EBUSY => WatchdogError::Busy,
-            Errno::ENOENT | Errno::ENODEV | Errno::ENXIO => WatchdogError::Missing,
-            errno => WatchdogError::Open(errno),
-        })?);
+        let file = match open(&config.device, flags, Mode::empty()) {
+            Ok(file) => Handle::from(file),
+            Err(Errno::EBUSY) => return Err(WatchdogError::Busy),
+            Err(Errno::ENOENT | Errno::ENODEV | Errno::ENXIO) => return Err(WatchdogError::Missing),
+            Err(errno) => return Err(WatchdogError::Open(errno)),
+        };
+
         // Nothing is written before this succeeds: a mistyped path may name a disk.
         let mut support = Support::default();
         // SAFETY: the request fills one `struct watchdog_info`, which outlives the call.
         Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), WDIOC_GETSUPPORT, &raw mut support) })
             .map_err(|_| WatchdogError::NotWatchdog)?;
-        let name = support.identity.iter().take_while(|byte| **byte != 0);
-        let identity =
-            name.map(|byte| if byte.is_ascii_graphic() { char::from(*byte) } else { ' ' }).collect();
-        let mut device = Self { file, identity, timeout_ms: 0 };
-        match device.configure(support.options, config.timeout_s).and_then(|()| device.feed()) {
-            Ok(()) => Ok(device),
-            Err(error) => device.disarm().and(Err(error)),
+
+        let mut device = Self { file, identity: support.printable_identity(), timeout_ms: 0 };
+        let armed = device.configure(support.options, config.timeout_s).and_then(|()| device.feed());
+        if let Err(error) = armed {
+            // Opening the device has started its timer. A failure to stop it may reset the host, so that error takes precedence.
+            device.disarm()?;
+            return Err(error);
         }
+        Ok(device)
     }
 
     fn configure(&mut self, options: u32, timeout_s: u32) -> Result<(), WatchdogError> {
         if options & WDIOF_MAGICCLOSE == 0 {
             return Err(WatchdogError::NoMagicClose);
         }
+
         if options & WDIOF_SETTIMEOUT != 0 {
             let wanted = libc::c_int::try_from(timeout_s).unwrap_or(libc::c_int::MAX);
             self.exchange(WDIOC_SETTIMEOUT, wanted).map_err(WatchdogError::SetTimeout)?;
         }
-        let actual_s =
-            self.exchange(WDIOC_GETTIMEOUT, 0).ok().and_then(|seconds| u32::try_from(seconds).ok());
-        let actual_s = actual_s.filter(|seconds| (1..=MAX_TIMEOUT_S).contains(seconds));
-        self.timeout_ms = actual_s.ok_or(WatchdogError::NoTimeout)? * 1000;
+
+        // The driver may have rounded the timeout or have a fixed one, and the cluster must wait for the actual value (R22).
+        let reported_s = self.exchange(WDIOC_GETTIMEOUT, 0).map_err(|_| WatchdogError::NoTimeout)?;
+        let Ok(actual_s @ 1..=MAX_TIMEOUT_S) = u32::try_from(reported_s) else {
+            return Err(WatchdogError::NoTimeout);
+        };
+        self.timeout_ms = actual_s * 1000;
         Ok(())
     }
 

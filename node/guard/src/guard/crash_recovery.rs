@@ -85,11 +85,14 @@ impl CrashRecovery {
         // The message includes the path, so that an operator who has verified that nothing is left can remove an unreadable file.
         let subject = format!("the previous guard's processes from {}", path.display());
         let note = until_known(&subject, || read(&path));
+
         for process in &note.processes {
             if process.kill_and_wait() {
                 report!("killed process {} of the previous guard", process.pid());
             }
         }
+
+        // Both kinds are held back until the bound tasks have been cleaned up (`Guard::inherited_end_due_ns`).
         let inherited = [note.fenced, note.fenced_once_clean].concat();
         for fenced in &inherited {
             let session = fenced.tenure.session;
@@ -98,7 +101,9 @@ impl CrashRecovery {
                  processes have exited"
             );
         }
-        (Self { path, written: Note::default(), inherited, next_send_ns: 0 }, note.unclean, note.watchdog)
+
+        let recovery = Self { path, written: Note::default(), inherited, next_send_ns: 0 };
+        (recovery, note.unclean, note.watchdog)
     }
 
     /// Writes the note if it changed.
@@ -112,11 +117,14 @@ impl CrashRecovery {
         session: Option<SealedFenced>,
         watchdog: Option<WatchdogConfig>,
     ) -> io::Result<()> {
-        let ends = self.inherited.iter().cloned().chain(session).collect();
-        let (fenced, fenced_once_clean) =
-            if unclean.is_empty() { (ends, Vec::new()) } else { (Vec::new(), ends) };
-        let note =
-            Note { kernel_boot: kernel_boot()?, processes, fenced, unclean, fenced_once_clean, watchdog };
+        let messages = self.inherited.iter().cloned().chain(session).collect();
+        let mut note = Note { kernel_boot: kernel_boot()?, processes, unclean, watchdog, ..Note::default() };
+        if note.unclean.is_empty() {
+            note.fenced = messages;
+        } else {
+            note.fenced_once_clean = messages;
+        }
+
         if note != self.written {
             write_whole(&self.path, &note)?;
             self.written = note;
@@ -134,15 +142,19 @@ impl CrashRecovery {
         (!self.inherited.is_empty()).then_some(self.next_send_ns)
     }
 
+    /// Sends the inherited `Fenced` messages to their voters, once per heartbeat period.
     pub(crate) fn send_due(&mut self, now: HostInstant, network: &Network) {
-        if self.due_at_ns().is_none_or(|at| at > now.boottime_ns) {
+        let Some(due_at_ns) = self.due_at_ns() else { return };
+        if now.boottime_ns < due_at_ns {
             return;
         }
+
         for fenced in &self.inherited {
             for voter in &fenced.voters {
                 network.send(&fenced.datagram, *voter);
             }
         }
+
         let period_ms = self.inherited.iter().map(|fenced| fenced.heartbeat_ms).min().unwrap_or(50);
         self.next_send_ns = now.boottime_ns + u64::from(period_ms) * 1_000_000;
     }
@@ -165,18 +177,29 @@ impl Guard {
         let shims = self.shims.all.iter().filter_map(|shim| shim.process);
         let inits = self.tasks.with_cleaners().filter(|task| task.is_alive()).filter_map(|task| task.init);
         let processes = shims.chain(inits).collect();
+
         let unclean = self.tasks.all.iter().filter_map(Unclean::of).collect();
+        let fenced = self.fenced_for_successor(now);
+        self.crash_recovery.write(processes, unclean, fenced, self.watchdog.config().cloned())
+    }
+
+    /// The `Fenced` with which the next guard may close this guard's session.
+    fn fenced_for_successor(&mut self, now: HostInstant) -> Option<SealedFenced> {
         // Without namespaces, the next guard cannot prove that all processes have exited, so it must not send `Fenced`.
-        let provable = self.isolation != Isolation::Nothing;
-        let session = self.session.as_mut().filter(|_| provable).and_then(|session| {
-            (session.phase(now) != LeasePhase::Ended).then(|| SealedFenced {
-                tenure: session.lease.tenure(),
-                heartbeat_ms: session.heartbeat_ms,
-                datagram: session.fenced_in_advance(),
-                voters: session.lease.targets().iter().map(|target| target.address).collect(),
-            })
-        });
-        self.crash_recovery.write(processes, unclean, session, self.watchdog.config().cloned())
+        if self.isolation == Isolation::Nothing {
+            return None;
+        }
+        let session = self.session.as_mut()?;
+        if session.phase(now) == LeasePhase::Ended {
+            return None;
+        }
+
+        Some(SealedFenced {
+            tenure: session.lease.tenure(),
+            heartbeat_ms: session.heartbeat_ms,
+            datagram: session.fenced_in_advance(),
+            voters: session.lease.targets().iter().map(|target| target.address).collect(),
+        })
     }
 
     /// Like [`Self::note_for_successor`], but only logs a failure. For callers that start nothing, so the previous file stays valid.
@@ -203,15 +226,21 @@ fn kernel_boot() -> io::Result<String> {
 /// Reads the file. Returns an empty note if the file is missing or dates from an earlier kernel boot.
 fn read(path: &Path) -> io::Result<Note> {
     let bytes = match fs::read(path) {
+        Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Note::default()),
-        bytes => bytes?,
+        Err(error) => return Err(error),
     };
+
     // If the run directory is on a disk, a power cut can leave a new file empty or filled with zeros.
     if bytes.iter().all(|byte| *byte == 0) {
         return Ok(Note::default());
     }
-    let Boot { kernel_boot: written_in } = serde_json::from_slice(&bytes)?;
-    if written_in == kernel_boot()? { Ok(serde_json::from_slice(&bytes)?) } else { Ok(Note::default()) }
+
+    let written_in: Boot = serde_json::from_slice(&bytes)?;
+    if written_in.kernel_boot != kernel_boot()? {
+        return Ok(Note::default());
+    }
+    Ok(serde_json::from_slice(&bytes)?)
 }
 
 fn write_whole(path: &Path, note: &Note) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! In-place upgrade: the guard replaces its binary with `execve`. Its PID, children and sockets, and the shims' timers, are
 //! preserved. Its state is passed to the new binary as JSON in a memfd.
 
+use std::convert::Infallible;
 use std::ffi::CString;
 use std::fs::File;
 use std::io::{Read, Seek, Write};
@@ -17,6 +18,7 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::Guard;
+use super::attempts::Attempt;
 use super::packet_filter::PacketFilter;
 use super::resets::Resets;
 use super::tasks::{Asked, Task};
@@ -97,10 +99,12 @@ pub(crate) enum HandoverError {
 pub(crate) fn restore(state: OwnedFd) -> Result<Guard, HandoverError> {
     let mut bytes = Vec::new();
     File::from(state).read_to_end(&mut bytes).map_err(HandoverError::Io)?;
+
     let Form { form } = serde_json::from_slice(&bytes).map_err(HandoverError::Content)?;
     if !FORMS.contains(&form) {
         return Err(HandoverError::Form(form));
     }
+
     let Restored { guard } = serde_json::from_slice(&bytes).map_err(HandoverError::Content)?;
     Ok(guard)
 }
@@ -117,6 +121,7 @@ impl Guard {
         if self.suspension.is_some() {
             return Err(cannot(&exe, SUSPENDED));
         }
+
         let refused = |error: std::io::Error| cannot(&exe, &error.to_string());
         let state = self.save().map_err(refused)?;
         let arguments = arguments(&exe, "--check-handover", TRIED_FD).map_err(refused)?;
@@ -147,6 +152,7 @@ impl Guard {
     fn supervise_trial(&self, state: OwnedFd, arguments: &[CString], verdict: OwnedFd) -> nix::Result<()> {
         kernel::die_with_parent(None)?;
         kernel::set_ordinary_priority(self.ordinary.nice)?;
+
         let supervisor = Pid::this();
         let Fork::Parent(trial) = kernel::fork(0)? else {
             return execute_trial(supervisor, state, arguments);
@@ -159,22 +165,29 @@ impl Guard {
         Ok(())
     }
 
+    /// Refuses the upgrade if its `--check-handover` process has exceeded the timeout.
     pub(super) fn advance_reload(&mut self, now: HostInstant) {
-        if let Some(reload) = self.reload.take_if(|reload| reload.give_up_at_ns <= now.boottime_ns) {
-            reaping::signal_child(reload.pid(), Signal::SIGKILL);
-            self.no_upgrade(reload, "it did not respond in time");
-        }
+        let overdue = self.reload.take_if(|reload| reload.give_up_at_ns <= now.boottime_ns);
+        let Some(reload) = overdue else { return };
+
+        reaping::signal_child(reload.pid(), Signal::SIGKILL);
+        self.no_upgrade(reload, "it did not respond in time");
     }
 
     /// Performs or refuses the upgrade if its `--check-handover` process has exited.
     pub(super) fn check_trial(&mut self) {
-        let Some(mut reload) = self.reload.take_if(|reload| !reaping::is_running(reload.pid())) else {
-            return;
+        let finished = self.reload.take_if(|reload| !reaping::is_running(reload.pid()));
+        let Some(mut reload) = finished else { return };
+
+        let has_passed = match reload.verdict.take() {
+            Some(pipe) => nix::unistd::read(pipe, &mut [0]) == Ok(1),
+            None => false,
         };
-        let has_passed = reload.verdict.take().is_some_and(|pipe| nix::unistd::read(pipe, &mut [0]) == Ok(1));
         if !has_passed {
             return self.no_upgrade(reload, "it cannot read this guard's state");
         }
+
+        // The guard has kept running during the trial, so its state may have changed.
         if self.suspension.is_some() {
             return self.no_upgrade(reload, SUSPENDED);
         }
@@ -186,12 +199,20 @@ impl Guard {
             }
             return;
         }
+
+        self.upgrade(reload);
+    }
+
+    /// Hands over to the binary that has passed its trial. Returns only if the exec has failed.
+    fn upgrade(&mut self, reload: Reload) {
         crate::notify::reloading();
         let exe = reload.exe.clone();
         self.options.exe.clone_from(&exe);
         // The new guard answers the request.
         self.reload = Some(reload);
+
         let failure = self.execute_over_itself(&exe);
+
         crate::notify::ready();
         self.watchdog_ping = WatchdogPing::default();
         if let Some(reload) = self.reload.take() {
@@ -217,29 +238,31 @@ impl Guard {
         reaping::keep_zombies();
         self.check_shims();
 
-        let executed = (|| {
-            let state = self.save()?;
-            let arguments = arguments(exe, "--resume", state.as_raw_fd())?;
-            keep_all_open()?;
-            nix::unistd::execv(&arguments[0], &arguments)?;
-            Ok(())
-        })();
+        let Err(failure) = self.save_and_execute(exe);
+
+        // Undo the preparations, beginning with `keep_all_open`.
         kernel::close_from(3, true);
         self.packet_filter = Some(PacketFilter::load());
         reaping::let_children_release_themselves();
         self.check_shims();
-        let listens = self.listen_to_signals().map_err(std::io::Error::from);
-        match executed.and(listens) {
-            Ok(()) => std::io::ErrorKind::Other.into(),
-            Err(error) => error,
-        }
+        // Only the failure of the exec is reported.
+        let _listens = self.listen_to_signals();
+        failure
+    }
+
+    fn save_and_execute(&self, exe: &Path) -> std::io::Result<Infallible> {
+        let state = self.save()?;
+        let arguments = arguments(exe, "--resume", state.as_raw_fd())?;
+        keep_all_open()?;
+        Ok(nix::unistd::execv(&arguments[0], &arguments)?)
     }
 
     /// The oldest form that holds the whole state, so that an older binary can take over as long as it is able to.
     fn form(&self) -> u32 {
         let has_epoch = self.session.as_ref().is_some_and(|session| session.lease.epoch().is_some());
         let has_clean_up = |task: &Task| task.is_alive() && task.order.spec.clean_up.is_some();
-        if self.tasks.attempts.iter().any(super::attempts::Attempt::must_be_kept) {
+
+        if self.tasks.attempts.iter().any(Attempt::must_be_kept) {
             5
         } else if has_epoch || self.watchdog.config().is_some() || self.shims.await_epoch() {
             4
@@ -254,14 +277,18 @@ impl Guard {
 
     fn save(&self) -> std::io::Result<OwnedFd> {
         let mut file = File::from(memfd_create(c"guard", MFdFlags::MFD_CLOEXEC)?);
-        file.write_all(&serde_json::to_vec(&Saved { form: self.form(), guard: self })?)?;
+        let json = serde_json::to_vec(&Saved { form: self.form(), guard: self })?;
+        file.write_all(&json)?;
         file.rewind()?;
         Ok(file.into())
     }
 
     /// Completes the upgrade in the new binary, before the event loop starts.
     pub(crate) fn resumed(&mut self) {
+        // The previous binary cleared close-on-exec to pass its descriptors on.
         kernel::close_from(3, true);
+
+        // An older binary may have failed to read a shim's identity.
         for shim in self.shims.all.iter_mut().filter(|shim| !shim.dead && shim.process.is_none()) {
             shim.process = Process::of_child(shim.pid()).ok();
         }
@@ -270,13 +297,16 @@ impl Guard {
         for shim in self.shims.all.iter().filter(|shim| !shim.dead).filter_map(|shim| shim.process) {
             priority::raise_helper(shim.pid());
         }
-        self.tasks.all.iter().for_each(Task::set_priority_of_init);
+        for task in &self.tasks.all {
+            task.set_priority_of_init();
+        }
 
         report!("continuing as version {}", crate::version::get());
         crate::notify::ready();
         if let Some(reload) = self.reload.take() {
             self.answer(reload.asked, Ok(Reply::Ok));
         }
+
         if self.program != crate::version::get() {
             crate::version::get().clone_into(&mut self.program);
             // Only the welcome carries the version. The agent reconnects at once and receives a new one.
@@ -292,7 +322,9 @@ fn execute_trial(supervisor: Pid, state: OwnedFd, arguments: &[CString]) -> nix:
     if !kernel::die_with_parent(Some(supervisor))? {
         return Ok(());
     }
+
     let _state = kernel::keep_only(state, TRIED_FD)?;
+    // The guard blocks all signals, and an exec preserves the mask.
     nix::sys::signal::SigSet::empty().thread_set_mask()?;
     nix::unistd::execv(&arguments[0], arguments).map(|never| match never {})
 }
@@ -312,6 +344,7 @@ fn keep_all_open() -> std::io::Result<()> {
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
         .filter(|number| *number > 2)
         .collect();
+
     for number in numbers {
         // The list includes the descriptor of the directory itself, which is closed by now.
         kernel::keep_open_at_exec(number);

@@ -39,6 +39,7 @@ pub(crate) fn end(data_dir: &Path, cgroups: &Cgroups) {
         let subject = "whether processes of the previous guard are still running";
         let left = until_known(subject, || find(mark.as_bytes(), cgroups));
         clean = if left.is_empty() { clean + 1 } else { 0 };
+
         // Signal all of them first, so that none keeps running while the guard waits for another.
         for process in &left {
             let _ended = kill(process.pid(), Signal::SIGKILL);
@@ -66,6 +67,7 @@ fn find(mark: &[u8], cgroups: &Cgroups) -> io::Result<Vec<Process>> {
     let me = getpid();
     let all = Process::all()?;
     let members = cgroups.members()?;
+
     let mut found = Vec::new();
     // This guard may itself have been started by a task of the previous guard.
     let others = all.iter().filter(|process| process.pid() != me && process.parent != me.as_raw());
@@ -74,6 +76,7 @@ fn find(mark: &[u8], cgroups: &Cgroups) -> io::Result<Vec<Process>> {
             found.push(*process);
         }
     }
+
     // Include descendants: some processes, such as PostgreSQL's workers, overwrite their environment to set a process title.
     let roots = found.iter().map(Process::pid).collect();
     for process in stray::below(&all, roots, &[me]) {
@@ -81,6 +84,7 @@ fn find(mark: &[u8], cgroups: &Cgroups) -> io::Result<Vec<Process>> {
             found.push(process);
         }
     }
+
     found.retain(|process| !process.zombie);
     Ok(found)
 }

@@ -13,7 +13,7 @@ use super::tasks::Task;
 use crate::clock;
 use crate::protocol::{ArmedWatchdog, LeasePhase, Refusal, WatchdogConfig};
 use crate::report::report;
-use crate::watchdog_device::{WatchdogDevice, WatchdogError};
+use crate::watchdog_device::WatchdogDevice;
 
 /// The device is fed at least this many times per timeout.
 const FEEDS_PER_TIMEOUT: u64 = 4;
@@ -62,31 +62,45 @@ impl Watchdog {
         Err(Refusal::Watchdog { reason: reason.to_owned() })
     }
 
+    /// Feeds the device, or arms it if it is not open yet, and schedules the next call.
     fn feed_or_open(&mut self, now_ns: u64) {
         let Some(config) = &self.config else { return };
+        let path = config.device.display();
+
         let outcome = match &self.device {
             Some(device) => device.feed(),
-            None => WatchdogDevice::arm(config).map(|device| {
-                let WatchdogDevice { identity, timeout_ms, .. } = &device;
-                report!(
-                    "watchdog {} ({identity}) is armed, timeout {timeout_ms} ms",
-                    config.device.display()
-                );
-                self.device = Some(device);
-            }),
+            None => match WatchdogDevice::arm(config) {
+                Ok(device) => {
+                    let WatchdogDevice { identity, timeout_ms, .. } = &device;
+                    report!("watchdog {path} ({identity}) is armed, timeout {timeout_ms} ms");
+                    self.device = Some(device);
+                    Ok(())
+                }
+                Err(error) => Err(error),
+            },
         };
-        let failure = outcome.err().as_ref().map(WatchdogError::to_string);
-        if let Some(failure) = failure.as_ref().filter(|_| failure != self.failure) {
-            report!("cannot use watchdog {}: {failure}", config.device.display());
+
+        // A failure recurs at every attempt, so only a change is logged.
+        let failure = outcome.err().map(|error| error.to_string());
+        if failure != self.failure
+            && let Some(failure) = &failure
+        {
+            report!("cannot use watchdog {path}: {failure}");
         }
         self.failure = failure;
-        let timeout_ns =
-            self.device.as_ref().map_or(u64::MAX, |device| u64::from(device.timeout_ms) * 1_000_000);
-        self.due_ns = now_ns.saturating_add(MAX_INTERVAL_NS.min(timeout_ns / FEEDS_PER_TIMEOUT));
+
+        let interval_ns = match &self.device {
+            Some(device) => {
+                let timeout_ns = u64::from(device.timeout_ms) * 1_000_000;
+                MAX_INTERVAL_NS.min(timeout_ns / FEEDS_PER_TIMEOUT)
+            }
+            None => MAX_INTERVAL_NS,
+        };
+        self.due_ns = now_ns.saturating_add(interval_ns);
     }
 }
 
-fn is_covered(task: &&Task) -> bool {
+fn is_covered(task: &Task) -> bool {
     task.order.spec.watchdog && task.is_alive()
 }
 
@@ -96,26 +110,32 @@ impl Guard {
         if self.watchdog.config.is_none() {
             return;
         }
+
         // Read here, so that as little time as possible passes between the check and the feed.
         let now = clock::now();
         let is_suspended = self.covered_task_outlives_lease(now);
         if !is_suspended && now.boottime_ns >= self.watchdog.due_ns {
             self.watchdog.feed_or_open(now.boottime_ns);
         }
-        match (std::mem::replace(&mut self.watchdog.is_suspended, is_suspended), is_suspended) {
-            (false, true) => {
-                report!("not feeding the watchdog until the tasks that it covers are gone and cleaned up")
-            }
-            (true, false) => report!("feeding the watchdog again"),
-            (false, false) | (true, true) => {}
+
+        let was_suspended = std::mem::replace(&mut self.watchdog.is_suspended, is_suspended);
+        if is_suspended && !was_suspended {
+            report!("not feeding the watchdog until the tasks that it covers are gone and cleaned up");
+        } else if was_suspended && !is_suspended {
+            report!("feeding the watchdog again");
         }
     }
 
     fn covered_task_outlives_lease(&mut self, now: HostInstant) -> bool {
-        let session = self.session.as_mut();
-        let valid =
-            session.and_then(|session| (session.phase(now) == LeasePhase::Valid).then(|| session.id()));
-        self.tasks.all.iter().filter(is_covered).any(|task| Some(task.order.session) != valid)
+        let mut valid_session = None;
+        if let Some(session) = &mut self.session
+            && session.phase(now) == LeasePhase::Valid
+        {
+            valid_session = Some(session.id());
+        }
+
+        // The lease of a new session does not count for a task of an earlier one that still awaits its clean-up.
+        self.tasks.all.iter().any(|task| is_covered(task) && Some(task.order.session) != valid_session)
     }
 
     /// Arms the watchdog unless one is armed, and returns the one in effect.
@@ -123,23 +143,13 @@ impl Guard {
         if self.stopping.is_some() {
             return Err(Refusal::Stopping);
         }
+
         // A predecessor's device comes first: its timer is running.
         self.feed_watchdog_if_due();
         if self.watchdog.device.is_none() && !self.watchdog.is_suspended {
-            self.watchdog.config = Some(config.clone());
-            // A successor has to know about the device before its timer starts.
-            match self.note_for_successor() {
-                Ok(()) => self.watchdog.feed_or_open(clock::now().boottime_ns),
-                Err(error) => {
-                    self.watchdog.failure = Some(format!("cannot write the crash recovery file: {error}"))
-                }
-            }
-            if self.watchdog.device.is_none() {
-                // The agent retries.
-                self.watchdog.config = None;
-                self.renew_note();
-            }
+            self.open_watchdog(&config);
         }
+
         let device = self.watchdog.working()?;
         Ok(ArmedWatchdog {
             guard_boot: self.boot,
@@ -149,22 +159,42 @@ impl Guard {
         })
     }
 
+    /// Tries once to arm a device. [`Watchdog::working`] returns the result.
+    fn open_watchdog(&mut self, config: &WatchdogConfig) {
+        // A successor has to know about the device before its timer starts.
+        self.watchdog.config = Some(config.clone());
+        match self.note_for_successor() {
+            Ok(()) => self.watchdog.feed_or_open(clock::now().boottime_ns),
+            Err(error) => {
+                self.watchdog.failure = Some(format!("cannot write the crash recovery file: {error}"));
+            }
+        }
+
+        if self.watchdog.device.is_none() {
+            // The agent retries.
+            self.watchdog.config = None;
+            self.renew_note();
+        }
+    }
+
     /// Disarms the watchdog when the guard exits, unless a covered task could not be cleaned up.
     pub(super) fn disarm_watchdog(&mut self) {
-        if self.tasks.all.iter().any(|task| is_covered(&task)) {
-            return report!(
+        if self.tasks.all.iter().any(is_covered) {
+            report!(
                 "leaving the watchdog armed: it resets this host unless the next guard completes the clean-up"
             );
+            return;
         }
+
         // A predecessor's device may not have been opened yet.
         self.feed_watchdog_if_due();
-        match self.watchdog.device.take().map(WatchdogDevice::disarm) {
-            Some(Ok(())) => {
+        let Some(device) = self.watchdog.device.take() else { return };
+        match device.disarm() {
+            Ok(()) => {
                 self.watchdog.config = None;
                 report!("the watchdog is disarmed");
             }
-            Some(Err(error)) => report!("cannot disarm the watchdog: {error}"),
-            None => {}
+            Err(error) => report!("cannot disarm the watchdog: {error}"),
         }
     }
 }

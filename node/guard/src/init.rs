@@ -146,6 +146,7 @@ impl Init {
         // so `life` is checked for a hang-up below.
         kernel::die_with_parent(None)?;
         let launch = Launch::from_file(file.try_clone_to_owned()?)?;
+
         kernel::place_fd(wire, WIRE_FD)?;
         kernel::place_fd(life, LIFE_FD)?;
         kernel::close_from(LIFE_FD + 1, false);
@@ -154,20 +155,25 @@ impl Init {
         if kernel::wait_readable(life.as_fd(), 0)? {
             kernel::exit_now(0);
         }
+
         nix::sys::prctl::set_name(c"muster-init")?;
         title::show(&format!("init {}", launch.name));
+
         kernel::default_signal_actions();
         reaping::let_children_release_themselves();
         let mut mask = SigSet::empty();
         mask.add(Signal::SIGCHLD);
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
         SigSet::all().thread_set_mask()?;
+
         kernel::keep_priority_from_children()?;
         match launch.isolation {
             Isolation::Namespaces => {}
             Isolation::UserNamespace => namespace::map_identity(uid, gid)?,
+            // Without a PID namespace, the task's orphans can be found only while they remain descendants of the init.
             Isolation::Nothing => nix::sys::prctl::set_child_subreaper(true)?,
         }
+
         Self::new(launch, wire, life, signals)
     }
 
@@ -193,18 +199,21 @@ impl Init {
 
     /// Sets up the namespaces, runs the task, waits for its processes and reports the result to the guard. Returns the init's exit status.
     fn live(&mut self) -> i32 {
-        let mounts_of = self.launch.mounts_of;
-        let taken = mounts_of.map_or(Ok(()), |pid| namespace::take_mounts_of(pid, self.launch.isolation));
-        if let Err(error) = taken {
+        if let Some(holder) = self.launch.mounts_of
+            && let Err(error) = namespace::take_mounts_of(holder, self.launch.isolation)
+        {
             let errno = error.raw_os_error().unwrap_or(libc::EIO);
             self.send(&FromInit::Failed { step: "attach the task's mounts".to_owned(), errno });
             return 0;
         }
-        let mut notes: Vec<String> = namespace::own_proc(self.launch.isolation).into_iter().collect();
-        self.has_own_proc = notes.is_empty();
-        notes.extend(namespace::randomize_first_pid(self.launch.isolation));
+
+        let proc_warning = namespace::own_proc(self.launch.isolation);
+        self.has_own_proc = proc_warning.is_none();
+        let pid_warning = namespace::randomize_first_pid(self.launch.isolation);
+
+        // Before it permits the start, the guard checks the lease again and records this init for crash recovery.
         self.send(&FromInit::Hello {
-            notes,
+            notes: [proc_warning, pid_warning].into_iter().flatten().collect(),
             takes_deadline: true,
             takes_stop: true,
             takes_calls: true,
@@ -213,7 +222,11 @@ impl Init {
         if self.wait_for_go().is_none() {
             return 0;
         }
-        let end = self.start_main().map_or_else(End::Failed, |()| self.run_to_the_end());
+
+        let end = match self.start_main() {
+            Ok(()) => self.run_to_the_end(),
+            Err(failure) => End::Failed(failure),
+        };
         let how = match end {
             End::Failed(Failure { step, errno }) => {
                 self.send(&FromInit::Failed { step, errno: errno as i32 });
@@ -230,10 +243,13 @@ impl Init {
 
         // The kill is over. The init's own exit removes a directory in `/proc` too, even if the guard kills it first.
         priority::leave_realtime();
-        let unfinished = self.checks.give_up();
+        let unfinished_checks = self.checks.give_up();
         // The children release themselves, so this only waits until none is left.
         while !matches!(waitpid(None, Some(WaitPidFlag::__WALL)), Err(Errno::ECHILD)) {}
-        unfinished.iter().for_each(|news| self.send(news));
+
+        for result in &unfinished_checks {
+            self.send(result);
+        }
         let log_dropped_bytes = self.output.as_ref().map_or(0, Output::dropped_bytes);
         let killed = self.killed.take();
         self.send(&FromInit::Exited { how, log_dropped_bytes, killed });
@@ -249,10 +265,13 @@ impl Init {
                 Err(_) => break End::Abandoned,
             }
         };
+
         self.release_resource();
+        // Only without a PID namespace can the reaper have real-time priority.
         if self.launch.isolation == Isolation::Nothing {
             self.reaper.prepare_for_kill();
         }
+
         // Kill before reporting to the guard: a report takes time, and the remaining processes may no longer run.
         while !self.signal_all(Some(Signal::SIGKILL)) {
             std::thread::sleep(KILL_AGAIN_AFTER);
@@ -268,22 +287,23 @@ impl Init {
     /// Waits for the guard's permission to start the command. Returns `None` if the command must not be started.
     fn wait_for_go(&mut self) -> Option<()> {
         loop {
-            match link::receive(&self.wire, true) {
-                Ok(Some(message)) => match message.parse()? {
-                    ToInit::Go => return Some(()),
-                    ToInit::Kill | ToInit::KillNow => return None,
-                    ToInit::Deadline => self.take_timer(&message)?,
-                    ToInit::Input => self.input = Some(message.fds.into_iter().next()?),
-                    ToInit::Signal { .. }
-                    | ToInit::Stop { .. }
-                    | ToInit::SignalAll { .. }
-                    | ToInit::Run { .. }
-                    | ToInit::Check { .. }
-                    | ToInit::Flush => {}
-                },
-                Ok(None) => return None,
-                Err(Errno::EINTR) => {}
-                Err(_) => return None,
+            let message = match link::receive(&self.wire, true) {
+                Ok(Some(message)) => message,
+                Err(Errno::EINTR) => continue,
+                Ok(None) | Err(_) => return None,
+            };
+
+            match message.parse()? {
+                ToInit::Go => return Some(()),
+                ToInit::Kill | ToInit::KillNow => return None,
+                ToInit::Deadline => self.take_timer(&message)?,
+                ToInit::Input => self.input = Some(message.fds.into_iter().next()?),
+                ToInit::Signal { .. }
+                | ToInit::Stop { .. }
+                | ToInit::SignalAll { .. }
+                | ToInit::Run { .. }
+                | ToInit::Check { .. }
+                | ToInit::Flush => {}
             }
         }
     }
@@ -294,73 +314,79 @@ impl Init {
     ///
     /// Returns `None` if no page is mapped afterwards. The task must not run then, because the init cannot enforce the lease.
     fn take_timer(&mut self, message: &Received) -> Option<()> {
-        if let Some(file) = message.fds.first() {
-            self.timer = TimerView::map(file).ok();
+        let page = message.fds.first();
+        if let Some(page) = page {
+            self.timer = TimerView::map(page).ok();
         }
-        self.checks.note_deadline(message.fds.first());
-        self.timer.as_ref().map(drop)
+        self.checks.note_deadline(page);
+
+        self.timer.is_some().then_some(())
     }
 
     /// Forks the log and health check processes, then the reaper. After this, the init forks only to replace a helper that was
     /// killed, or to serve checks that the task's spec did not announce.
     fn start_main(&mut self) -> Result<(), Failure> {
-        let failed = |step: &'static str| move |errno| Failure { step: step.to_owned(), errno };
-        let pipe = || pipe2(OFlag::O_CLOEXEC).map_err(failed("create a pipe"));
-        let mut writing = None;
+        let pipe = || pipe2(OFlag::O_CLOEXEC).map_err(Failure::at("create a pipe"));
+
+        let mut output_writer = None;
         if let Some(spec) = &self.launch.spec.log {
             let (from_task, to_log) = pipe()?;
-            writing = Some(to_log);
+            output_writer = Some(to_log);
             self.checks.task_output = from_task.try_clone().ok();
-            let output = Output::begin(spec, &self.launch, from_task).map_err(failed("read the output"))?;
+            let output =
+                Output::begin(spec, &self.launch, from_task).map_err(Failure::at("read the output"))?;
             self.output = Some(output);
         }
+
+        // This comes first, because the health check process listens on the socket with this name.
         if self.launch.spec.notify {
-            let name = readiness::new_name().map_err(failed("set NOTIFY_SOCKET"))?;
+            let name = readiness::new_name().map_err(Failure::at("set NOTIFY_SOCKET"))?;
             self.launch.spec.env.insert(readiness::VARIABLE.to_owned(), name.into());
         }
         if self.launch.spec.checks || self.checks.are_needed_by(&self.launch) {
             self.checks.prepare(&self.launch);
         }
-        let (failure, failing) = pipe()?;
+
+        let (failure_reader, failure_writer) = pipe()?;
         if self.lease_is_over() {
             // The forks above may have blocked until after the kill time.
-            return Err(failed("start before the lease deadline")(Errno::ETIME));
+            return Err(Failure::at("start before the lease deadline")(Errno::ETIME));
         }
+
         let input = self.input.take();
         let command = Command {
             launch: &self.launch,
             argv: &self.launch.spec.argv,
             program: None,
             input: input.as_ref().map(AsFd::as_fd),
-            output: writing.as_ref().map(AsFd::as_fd),
+            output: output_writer.as_ref().map(AsFd::as_fd),
             wire: Some(self.wire.as_fd()),
             stdio: None,
         };
-        self.reaper = Reaper::start(&command, failing.as_fd()).map_err(failed("fork"))?;
-        self.starting = Some(failure);
+        self.reaper = Reaper::start(&command, failure_writer.as_fd()).map_err(Failure::at("fork"))?;
+        self.starting = Some(failure_reader);
         Ok(())
     }
 
     /// Reads the result of the command's exec. Returns `None` if it succeeded.
     fn note_exec(&mut self) -> Option<End> {
+        let pipe = self.starting.take()?;
         let mut message = [0; child::FAILURE_BYTES_MAX];
-        let failed = |step: &str, errno| Some(End::Failed(Failure { step: step.to_owned(), errno }));
-        match nix::unistd::read(self.starting.take()?, &mut message) {
+        let Ok(count) = nix::unistd::read(pipe, &mut message) else {
             // It is unknown whether the command is running, so kill it.
-            Err(_) => return Some(End::Killed),
-            Ok(count) => {
-                if let Some((errno, step)) = message[..count].split_first_chunk::<4>() {
-                    let errno = Errno::from_raw(i32::from_be_bytes(*errno));
-                    return failed(&String::from_utf8_lossy(step), errno);
-                }
-            }
+            return Some(End::Killed);
+        };
+        if let Some(failure) = Failure::parse(&message[..count]) {
+            return Some(End::Failed(failure));
         }
+
         self.reaper.receive();
         if !self.reaper.has_forked() {
             // The reaper was killed, which closes the pipe too.
             return Some(End::Killed);
         }
         self.send(&FromInit::Started);
+
         memory::release_program_pages();
         kernel::lock_memory();
         // A dry run pages in the kill code, which then stays locked in memory: killing must not depend on the disk that holds the binary.
@@ -374,49 +400,69 @@ impl Init {
     /// at the old kill time, the timer page shows a later one, and the next iteration sets the alarm again.
     fn turn(&mut self) -> nix::Result<Option<End>> {
         self.alarm.set(self.next_wakeup_ns())?;
-        let signals = self.signals.as_fd().as_raw_fd();
-        let starting = self.starting.as_ref().map_or(-1, AsRawFd::as_raw_fd);
-        let log = self.output.as_ref().map_or(-1, Output::drop_count_fd);
-        let wire = self.wire.as_raw_fd();
-        let life = self.life.as_raw_fd();
-        let checks = self.checks.wire_fd();
-        let reaper = self.reaper.wire_fd();
-        let main = self.reaper.main_exit_fd();
-        let fds = [signals, wire, life, starting, checks, log, reaper, main, self.alarm.fd()];
+
+        // `poll` ignores a descriptor of -1.
+        let fds = [
+            self.signals.as_fd().as_raw_fd(),
+            self.wire.as_raw_fd(),
+            self.life.as_raw_fd(),
+            self.starting.as_ref().map_or(-1, AsRawFd::as_raw_fd),
+            self.checks.wire_fd(),
+            self.output.as_ref().map_or(-1, Output::drop_count_fd),
+            self.reaper.wire_fd(),
+            self.reaper.main_exit_fd(),
+            self.alarm.fd(),
+        ];
         let mut entries = fds.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 });
         kernel::poll_for(&mut entries, None).map_err(|_| Errno::EIO)?;
         if self.lease_is_over() {
             return Ok(Some(End::Lapsed));
         }
-        let [signals, wire, life, starting, checks, log, reaper, main, _] =
-            entries.map(|entry| entry.revents != 0);
-        if life {
+
+        let [
+            has_child_signal,
+            has_guard_message,
+            shim_has_died,
+            has_exec_result,
+            has_check_report,
+            has_drop_count,
+            has_reaper_report,
+            main_has_exited,
+            _alarm_has_fired,
+        ] = entries.map(|entry| entry.revents != 0);
+        if shim_has_died {
             return Ok(Some(End::Abandoned));
         }
-        if main {
+
+        if main_has_exited {
             self.reaper.note_main_exit();
         }
-        if reaper {
+        if has_reaper_report {
             self.reaper.receive();
         }
-        if wire && let Some(end) = self.handle_message()? {
+        if has_guard_message && let Some(end) = self.handle_message()? {
             return Ok(Some(end));
         }
-        if starting && let Some(end) = self.note_exec() {
+        if has_exec_result && let Some(end) = self.note_exec() {
             return Ok(Some(end));
         }
-        let news = self.checks.advance(&self.launch, checks);
-        news.iter().for_each(|news| self.send(news));
+
+        // The helpers have timeouts, so they are advanced even without an event.
+        for report in self.checks.advance(&self.launch, has_check_report) {
+            self.send(&report);
+        }
         if let Some(output) = &mut self.output {
-            output.advance(log);
+            output.advance(has_drop_count);
         }
-        if signals {
+
+        if has_child_signal {
             self.reaper.handle_child_signal(&self.signals)?;
             if let Some(output) = &mut self.output {
                 output.check_process();
             }
         }
         self.kill_if_reaper_is_overdue();
+
         // An exit is never handled before the result of the exec.
         if self.starting.is_none() {
             self.note_exit();
@@ -445,6 +491,7 @@ impl Init {
     /// Handles one message from the guard. Returns the reason if the task must be killed immediately.
     fn handle_message(&mut self) -> nix::Result<Option<End>> {
         let Some(message) = link::receive(&self.wire, false)? else { return Ok(Some(End::Abandoned)) };
+
         match message.parse() {
             // Before the exec the command has no signal handlers, so a signal would terminate it.
             Some(ToInit::Signal { .. } | ToInit::Stop { .. } | ToInit::SignalAll { .. })
@@ -456,8 +503,10 @@ impl Init {
             }
             Some(ToInit::Stop { signal, whom }) => self.stop(signal, whom),
             Some(ToInit::SignalAll { signal }) => self.signal_task_processes(signal),
-            // If forwarding fails, the agent notices that nothing connects to its socket.
-            Some(run @ ToInit::Run { .. }) => drop(self.checks.forward(&self.launch, &run)),
+            Some(run @ ToInit::Run { .. }) => {
+                // If forwarding fails, the agent notices that nothing connects to its socket.
+                let _is_sent = self.checks.forward(&self.launch, &run);
+            }
             // The command has not run yet, so there is no output to wait for.
             Some(ToInit::Kill) if self.starting.is_some() && !self.reaper.has_forked() => {
                 return Ok(Some(End::Killed));
@@ -469,13 +518,19 @@ impl Init {
                 self.kill_main();
             }
             Some(ToInit::KillNow) => return Ok(Some(End::Killed)),
-            Some(ToInit::Deadline) if self.take_timer(&message).is_none() => return Ok(Some(End::Killed)),
+            Some(ToInit::Deadline) => {
+                let can_enforce_lease = self.take_timer(&message).is_some();
+                if !can_enforce_lease {
+                    return Ok(Some(End::Killed));
+                }
+            }
             Some(ToInit::Check { id, argv, timeout_ms }) => {
-                if !self.checks.begin(&self.launch, id, argv, timeout_ms) {
+                let has_begun = self.checks.begin(&self.launch, id, argv, timeout_ms);
+                if !has_begun {
                     self.send(&FromInit::Checked { id, how: None, output: String::new() });
                 }
             }
-            Some(ToInit::Deadline | ToInit::Go | ToInit::Input | ToInit::Flush) | None => {}
+            Some(ToInit::Go | ToInit::Input | ToInit::Flush) | None => {}
         }
         Ok(None)
     }
@@ -501,6 +556,8 @@ impl Init {
             let _none_left = kill(Pid::from_raw(-1), signal);
             return true;
         }
-        signal.is_none() || stray::kill_descendants(&[])
+
+        let is_dry_run = signal.is_none();
+        is_dry_run || stray::kill_descendants(&[])
     }
 }

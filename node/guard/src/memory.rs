@@ -63,10 +63,16 @@ fn unchanged_program(maps: &str) -> Vec<(usize, usize)> {
         if let Some(range) = read_only_file(line) {
             candidate = range;
         } else if let Some(changed) = line.strip_prefix("Anonymous:") {
-            candidate = candidate.filter(|_| changed.trim() == "0 kB");
+            if changed.trim() != "0 kB" {
+                candidate = None;
+            }
         } else if let Some(changed) = line.strip_prefix("Swap:") {
             // `Swap` is the last relevant line of a mapping. Modified pages may have been swapped out.
-            unchanged.extend(candidate.take().filter(|_| changed.trim() == "0 kB"));
+            if let Some(range) = candidate.take()
+                && changed.trim() == "0 kB"
+            {
+                unchanged.push(range);
+            }
         }
     }
     unchanged

@@ -128,13 +128,18 @@ fn has_paths(plan: &RunPlan, is_self_contained: bool) -> bool {
     if !is_self_contained {
         return !program.is_absolute() || !is_system_program(&line.program) || can_execute(program, false);
     }
-    let own: Vec<_> = plan.directories.iter().map(|it| Path::new(it.base).join(&it.name)).collect();
+
+    let own: Vec<_> =
+        plan.directories.iter().map(|directory| Path::new(directory.base).join(&directory.name)).collect();
     // An optional path begins with `-`, so it is not absolute.
     let is_of_host = |path: &Path| {
-        path.is_absolute() && !own.iter().any(|it| path.starts_with(it) || it.starts_with(path))
+        path.is_absolute()
+            && !own.iter().any(|directory| path.starts_with(directory) || directory.starts_with(path))
     };
     let files = plan.env_files.iter().filter(|path| !path.contains(['*', '?']));
-    let user = plan.user.as_deref().filter(|_| !line.as_root && plan.sandbox.ambient_capabilities.is_empty());
+    let is_privileged = line.as_root || !plan.sandbox.ambient_capabilities.is_empty();
+    let user = if is_privileged { None } else { plan.user.as_deref() };
+
     own.iter().all(|directory| can_create(directory))
         && files.chain(&plan.directory).map(Path::new).all(|path| !is_of_host(path) || !is_absent(path))
         && (!is_of_host(program) || (can_execute(program, false) && !is_forbidden(program, user)))

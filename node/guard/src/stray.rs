@@ -21,33 +21,40 @@ pub(crate) fn kill_descendants(spared: &[Pid]) -> bool {
     kill_all_found(|| descendants(spared))
 }
 
-fn kill_all_found(mut look: impl FnMut() -> std::io::Result<Vec<Process>>) -> bool {
-    let mut clean = 0;
+fn kill_all_found(mut scan: impl FnMut() -> std::io::Result<Vec<Process>>) -> bool {
+    let mut clean_rounds = 0;
     let mut killed = BTreeSet::new();
-    let mut ended = BTreeSet::new();
+    let mut known_zombies = BTreeSet::new();
+
     for _ in 0..ROUNDS_MAX {
-        let Ok(found) = look() else { return false };
+        let Ok(found) = scan() else { return false };
         let (zombies, living): (Vec<_>, Vec<_>) = found.into_iter().partition(|process| process.zombie);
-        let ended_before = ended.len();
-        ended.extend(zombies.iter().map(Process::pid));
+
+        let zombies_before = known_zombies.len();
+        known_zombies.extend(zombies.iter().map(Process::pid));
+        let has_new_zombie = known_zombies.len() > zombies_before;
+
         if living.is_empty() {
             // A new zombie may have left a child that no scan has seen yet.
-            clean = if ended.len() > ended_before { 0 } else { clean + 1 };
-            if clean == CLEAN_ROUNDS {
+            clean_rounds = if has_new_zombie { 0 } else { clean_rounds + 1 };
+            if clean_rounds == CLEAN_ROUNDS {
                 return true;
             }
             continue;
         }
+        clean_rounds = 0;
+
         let killed_before = killed.len();
         for process in living {
             // The process may have exited since the scan.
             let _ended = kill(process.pid(), Signal::SIGKILL);
             killed.insert(process.pid());
         }
+
+        // All of them had been sent SIGKILL before, so further scans would only wait for their exits.
         if killed.len() == killed_before {
             return false;
         }
-        clean = 0;
     }
     false
 }
@@ -70,8 +77,10 @@ fn descendants(spared: &[Pid]) -> std::io::Result<Vec<Process>> {
     let mut parents = vec![getpid()];
     while let Some(parent) = parents.pop() {
         let Some(mut children) = Process::children(parent)? else {
+            // The kernel does not list children, so all processes are searched.
             return Ok(below(&Process::all()?, vec![getpid()], spared));
         };
+
         children.retain(|child| !spared.contains(&child.pid()));
         parents.extend(children.iter().map(Process::pid));
         found.append(&mut children);

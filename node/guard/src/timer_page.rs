@@ -24,7 +24,9 @@ use crate::handle::Handle;
 /// The time that an init gets to kill its task before it is killed itself, in nanoseconds. This is enough for a real-time process
 /// to be scheduled and to send the signals.
 pub(crate) const INIT_KILLS_WITHIN_NS: u64 = 5_000_000;
-/// A time that is in the past on every host. 0 is reserved for a disarmed timer.
+/// The value of a disarmed timer, and of a new page.
+const DISARMED_NS: u64 = 0;
+/// A time that is in the past on every host.
 const PASSED_NS: u64 = 1;
 const PAGE_BYTES: usize = 4096;
 const FILE_BYTES: i64 = 4096;
@@ -42,11 +44,13 @@ impl TimerPage {
     pub(crate) fn new() -> nix::Result<Self> {
         let file = memfd_create(c"deadline", MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING)?;
         nix::unistd::ftruncate(&file, FILE_BYTES)?;
+
         // Seal the size, so that the file cannot be truncated while it is mapped.
         let seals = SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SEAL;
         fcntl(&file, FcntlArg::F_ADD_SEALS(seals))?;
-        let page = OnceCell::from(Page::map(file.as_fd(), ProtFlags::PROT_WRITE)?);
-        Ok(Self { file: file.into(), page })
+
+        let page = Page::map(file.as_fd(), ProtFlags::PROT_WRITE)?;
+        Ok(Self { file: file.into(), page: OnceCell::from(page) })
     }
 
     /// The memfd that an init maps.
@@ -58,13 +62,17 @@ impl TimerPage {
     /// The caller must then wake the inits, which sleep until the time that they last read.
     pub(crate) fn set(&self, boottime_ns: u64) -> bool {
         let Some(page) = self.page() else { return false };
+
         // The guard is the only writer, so the value cannot change between the load and the store.
         let before_ns = page.timer_ns().load(Ordering::Acquire);
         if before_ns == PASSED_NS {
             return false;
         }
         page.timer_ns().store(boottime_ns, Ordering::Release);
-        boottime_ns != 0 && (before_ns == 0 || boottime_ns < before_ns)
+
+        let is_armed = boottime_ns != DISARMED_NS;
+        let was_armed = before_ns != DISARMED_NS;
+        is_armed && (!was_armed || boottime_ns < before_ns)
     }
 
     /// Marks the timer as expired. Later calls of [`Self::set`] have no effect, because killing is irrevocable (R4).
@@ -96,7 +104,7 @@ impl TimerView {
     /// When the init must kill its task, in nanoseconds of `CLOCK_BOOTTIME`. `None` while the timer is disarmed.
     pub(crate) fn init_kills_at_ns(&self) -> Option<u64> {
         match self.0.timer_ns().load(Ordering::Acquire) {
-            0 => None,
+            DISARMED_NS => None,
             timer_ns => Some(timer_ns.saturating_sub(INIT_KILLS_WITHIN_NS)),
         }
     }
@@ -109,8 +117,10 @@ impl Page {
     fn map(file: BorrowedFd<'_>, access: ProtFlags) -> nix::Result<Self> {
         let length = NonZeroUsize::new(PAGE_BYTES).ok_or(Errno::EINVAL)?;
         let access = access | ProtFlags::PROT_READ;
+
         // SAFETY: this creates a new mapping at an address that the kernel chooses, and the file's size is sealed.
         let page = Self(unsafe { mmap(None, length, access, MapFlags::MAP_SHARED, file, 0)? });
+
         // Forked children do not inherit the mapping, so they never contend for this file's lock.
         // SAFETY: the mapping was created above and belongs to this value.
         unsafe { madvise(page.0, PAGE_BYTES, MmapAdvise::MADV_DONTFORK)? };

@@ -26,8 +26,9 @@ pub enum Order {
 /// # Errors
 /// `EAGAIN` if no order is queued, and `EPROTO` for an unknown order.
 pub fn receive(socket: BorrowedFd<'_>) -> nix::Result<Option<Order>> {
-    let message = link::receive(&socket, false)?;
-    message.map(|message| message.parse().ok_or(nix::errno::Errno::EPROTO)).transpose()
+    let Some(message) = link::receive(&socket, false)? else { return Ok(None) };
+    let order = message.parse().ok_or(nix::errno::Errno::EPROTO)?;
+    Ok(Some(order))
 }
 
 /// Tells the guard that the resource is gone.
@@ -51,8 +52,14 @@ pub fn send(socket: BorrowedFd<'_>, order: Order) -> nix::Result<()> {
 pub fn is_confirmed(socket: BorrowedFd<'_>, number: u64) -> bool {
     /// More than an honest command can have queued.
     const READS_MAX: usize = 64;
-    let messages = std::iter::from_fn(|| link::receive(&socket, false).ok().flatten());
-    messages.take(READS_MAX).any(|message| message.parse() == Some(number))
+
+    for _ in 0..READS_MAX {
+        let Ok(Some(message)) = link::receive(&socket, false) else { return false };
+        if message.parse() == Some(number) {
+            return true;
+        }
+    }
+    false
 }
 
 #[cfg(test)]

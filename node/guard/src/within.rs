@@ -50,8 +50,9 @@ impl Step {
     /// The reason why the command could not be started.
     pub fn start_into(&self, output: BorrowedFd<'_>) -> Result<Pid, Refusal> {
         let refused = |failure: Failure| refusal_of(&self.spec, failure.step, failure.errno as i32);
-        let failed = |errno| refused(Failure { step: "create a pipe".to_owned(), errno });
-        let (failure, failing) = pipe2(OFlag::O_CLOEXEC).map_err(failed)?;
+        let (failure_reader, failure_writer) =
+            pipe2(OFlag::O_CLOEXEC).map_err(Failure::at("create a pipe")).map_err(refused)?;
+
         let ordinary = Ordinary { nice: self.nice, oom_score_adj: self.oom_score_adj, core_bytes: None };
         let launch = Launch {
             isolation: Isolation::Namespaces,
@@ -70,9 +71,11 @@ impl Step {
             wire: None,
             stdio: None,
         };
-        let pid = command.fork(failing.as_fd()).map_err(refused)?;
-        drop(failing);
-        match failure_of(failure.as_fd()) {
+        let pid = command.fork(failure_writer.as_fd()).map_err(refused)?;
+
+        // The exec ends the pipe only if the child holds its last write end.
+        drop(failure_writer);
+        match failure_of(failure_reader.as_fd()) {
             Some(failure) => Err(refused(failure)),
             None => Ok(pid),
         }
@@ -83,9 +86,7 @@ impl Step {
 fn failure_of(pipe: BorrowedFd<'_>) -> Option<Failure> {
     let mut message = [0; FAILURE_BYTES_MAX];
     let count = nix::unistd::read(pipe, &mut message).unwrap_or_default();
-    let (errno, step) = message.get(..count)?.split_first_chunk::<4>()?;
-    let errno = Errno::from_raw(i32::from_be_bytes(*errno));
-    Some(Failure { step: String::from_utf8_lossy(step).into_owned(), errno })
+    Failure::parse(message.get(..count)?)
 }
 
 /// Builds the complete environment for `spec`, including the variables from its environment files.
@@ -93,8 +94,9 @@ fn failure_of(pipe: BorrowedFd<'_>) -> Option<Failure> {
 /// # Errors
 /// If a file cannot be read, a directory cannot be created, or the user does not exist.
 pub fn environment(spec: &TaskSpec) -> Result<BTreeMap<String, EnvText>, Refusal> {
-    let found = Identity::find(spec).and_then(|identity| child::environment(spec, identity.as_ref()));
-    found.map_err(|failure| refusal_of(spec, failure.step, failure.errno as i32))
+    let refused = |failure: Failure| refusal_of(spec, failure.step, failure.errno as i32);
+    let identity = Identity::find(spec).map_err(refused)?;
+    child::environment(spec, identity.as_ref()).map_err(refused)
 }
 
 /// The variables in the `EnvironmentFile`s of a unit, in order.
@@ -126,8 +128,10 @@ pub fn own_directory(base: &str, name: &str, mode: u32, spec: &TaskSpec) -> Resu
     let refused = |step: String, errno: Errno| refusal_of(spec, step, errno as i32);
     let identity = Identity::find(spec).map_err(|failure| refused(failure.step, failure.errno))?;
     let owner = identity.as_ref().map(Identity::ids);
+
     directories::provide(base, name, owner, Some(mode)).map_err(|error| {
-        refused(format!("create {base}/{name}"), Errno::from_raw(error.raw_os_error().unwrap_or_default()))
+        let errno = Errno::from_raw(error.raw_os_error().unwrap_or_default());
+        refused(format!("create {base}/{name}"), errno)
     })
 }
 
@@ -153,12 +157,19 @@ pub fn ended_child() -> io::Result<Option<(Pid, ExitHow)>> {
 /// Returns the live children of this process, including adopted orphans.
 #[must_use]
 pub fn children() -> Vec<Pid> {
-    let is_own = |process: &Process| process.parent == getpid().as_raw();
-    let found = match Process::children(getpid()) {
-        Ok(None) => Process::all().map(|all| all.into_iter().filter(is_own).collect()),
-        found => found.map(Option::unwrap_or_default),
+    let own_pid = getpid();
+    let children = match Process::children(own_pid) {
+        Ok(Some(children)) => children,
+        // The kernel does not list children, so all processes are searched.
+        Ok(None) => {
+            let mut all = Process::all().unwrap_or_default();
+            all.retain(|process| process.parent == own_pid.as_raw());
+            all
+        }
+        Err(_) => Vec::new(),
     };
-    found.unwrap_or_default().iter().filter(|process| !process.zombie).map(Process::pid).collect()
+
+    children.iter().filter(|process| !process.zombie).map(Process::pid).collect()
 }
 
 /// Receives `sd_notify` messages from the processes of this task.

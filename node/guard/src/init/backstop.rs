@@ -34,7 +34,10 @@ impl Backstop {
         if isolation == Isolation::Nothing {
             return None;
         }
-        Some(Self { timer: TimerView::map(page).ok()?, alarm: Alarm::new().ok()? })
+
+        let timer = TimerView::map(page).ok()?;
+        let alarm = Alarm::new().ok()?;
+        Some(Self { timer, alarm })
     }
 
     fn due_ns(&self) -> Option<u64> {

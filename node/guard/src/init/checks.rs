@@ -88,8 +88,10 @@ impl Checks {
     }
 
     fn send_deadline(&self) {
-        let (Some(process), Some(page)) = (&self.process, &self.timer_page) else { return };
+        let Some(process) = &self.process else { return };
+        let Some(page) = &self.timer_page else { return };
         let Ok(message) = serde_json::to_vec(&ToInit::Deadline) else { return };
+
         // If the send fails, the process has exited or has unread messages that will wake it.
         let _awake = link::send_fds(process.wire.as_fd(), &message, &[page.as_fd()]);
     }
@@ -97,7 +99,11 @@ impl Checks {
     /// Whether the task needs the process even without checks: to receive its readiness notification, to keep its mounts busy,
     /// or as the backstop at lease expiry.
     pub(super) fn are_needed_by(&self, launch: &Launch) -> bool {
-        (launch.spec.notify && !self.is_ready) || !launch.spec.mounts.is_empty() || self.timer_page.is_some()
+        self.awaits_readiness(launch) || !launch.spec.mounts.is_empty() || self.timer_page.is_some()
+    }
+
+    fn awaits_readiness(&self, launch: &Launch) -> bool {
+        launch.spec.notify && !self.is_ready
     }
 
     /// Asks the process to run a check. Returns false if too many are in progress or the request cannot be sent.
@@ -105,19 +111,23 @@ impl Checks {
         if self.under_way.len() >= CHECKS_MAX {
             return false;
         }
+
         let is_sent = self.forward(launch, &ToInit::Check { id, argv, timeout_ms });
         if is_sent {
-            let time_ns = timeout_ms.saturating_mul(1_000_000).saturating_add(SLACK_NS);
-            self.under_way.push((id, clock::now().boottime_ns.saturating_add(time_ns)));
+            let allowed_ns = timeout_ms.saturating_mul(1_000_000).saturating_add(SLACK_NS);
+            let give_up_at_ns = clock::now().boottime_ns.saturating_add(allowed_ns);
+            self.under_way.push((id, give_up_at_ns));
         }
         is_sent
     }
 
     /// Asks the process for a readiness notification that it has not forwarded yet. This neither blocks nor forks.
     pub(super) fn flush(&mut self, launch: &Launch) {
-        let process = self.process.as_ref().filter(|_| launch.spec.notify && !self.is_ready);
-        self.is_flushing =
-            process.is_some_and(|process| link::send_json(process.wire.as_fd(), &ToInit::Flush).is_ok());
+        if self.awaits_readiness(launch) {
+            self.is_flushing = self.send(&ToInit::Flush);
+        } else {
+            self.is_flushing = false;
+        }
     }
 
     pub(super) const fn is_flushing(&self) -> bool {
@@ -136,8 +146,13 @@ impl Checks {
     /// Forwards a request from the guard to the process, starting it if necessary. Returns false if the request cannot be sent.
     pub(super) fn forward(&mut self, launch: &Launch, message: &ToInit) -> bool {
         self.prepare(launch);
-        let process = self.process.as_ref();
-        process.is_some_and(|process| link::send_json(process.wire.as_fd(), message).is_ok())
+        self.send(message)
+    }
+
+    /// Returns false if there is no process or the message cannot be sent.
+    fn send(&self, message: &ToInit) -> bool {
+        let Some(process) = &self.process else { return false };
+        link::send_json(process.wire.as_fd(), message).is_ok()
     }
 
     /// Returns the descriptor that becomes readable when the process reports or exits, or -1 if there is no process.
@@ -147,7 +162,7 @@ impl Checks {
 
     /// Returns the time at which [`Self::advance`] must next be called.
     pub(super) fn due_ns(&self) -> Option<u64> {
-        self.give_up_at_ns().into_iter().chain(self.again_at_ns).min()
+        [self.give_up_at_ns(), self.again_at_ns].into_iter().flatten().min()
     }
 
     fn give_up_at_ns(&self) -> Option<u64> {
@@ -157,41 +172,48 @@ impl Checks {
     /// Collects results, handles timeouts and restarts the process if needed. Returns the messages to send to the guard. `is_readable` is
     /// true if the socket is readable.
     pub(super) fn advance(&mut self, launch: &Launch, is_readable: bool) -> Vec<FromInit> {
-        let mut news = if is_readable { self.receive() } else { Vec::new() };
+        let mut reports = if is_readable { self.receive() } else { Vec::new() };
+
         if self.give_up_at_ns().is_some_and(|due_ns| due_ns <= clock::now().boottime_ns) {
             // The process is unresponsive, for example after SIGSTOP. The next check starts a new one.
-            news.append(&mut self.give_up());
+            reports.append(&mut self.give_up());
         }
+
         if self.process.is_none() && self.are_needed_by(launch) {
             self.start_again(launch);
         } else {
             self.again_at_ns = None;
         }
-        news
+        reports
     }
 
+    /// Restarts the process once it has been missing for [`AGAIN_AFTER_NS`].
     fn start_again(&mut self, launch: &Launch) {
         let now_ns = clock::now().boottime_ns;
-        let again_at_ns = now_ns.saturating_add(AGAIN_AFTER_NS);
-        if *self.again_at_ns.get_or_insert(again_at_ns) <= now_ns {
-            self.prepare(launch);
-            self.again_at_ns = Some(again_at_ns).filter(|_| self.process.is_none());
+        let after_pause_ns = now_ns.saturating_add(AGAIN_AFTER_NS);
+        let again_at_ns = *self.again_at_ns.get_or_insert(after_pause_ns);
+        if now_ns < again_at_ns {
+            return;
         }
+
+        self.prepare(launch);
+        self.again_at_ns = if self.process.is_some() { None } else { Some(after_pause_ns) };
     }
 
+    /// Reads all queued messages of the process, and returns those that are meant for the guard.
     fn receive(&mut self) -> Vec<FromInit> {
-        let mut news = Vec::new();
+        let mut reports = Vec::new();
         while let Some(process) = &self.process {
             match link::receive(&process.wire, false) {
                 Ok(Some(message)) => match message.parse() {
                     Some(checked @ FromInit::Checked { id, .. }) => {
                         self.under_way.retain(|(known, _)| *known != id);
-                        news.push(checked);
+                        reports.push(checked);
                     }
                     Some(FromInit::Flushed) => self.end_flush(),
                     Some(FromInit::Ready) => {
                         self.is_ready = true;
-                        news.push(FromInit::Ready);
+                        reports.push(FromInit::Ready);
                     }
                     _ => {}
                 },
@@ -199,10 +221,10 @@ impl Checks {
                 Err(Errno::EINTR) => {}
                 // The process has exited, for example because the task killed every process that it can see. The next check starts
                 // a new one.
-                Ok(None) | Err(_) => news.append(&mut self.give_up()),
+                Ok(None) | Err(_) => reports.append(&mut self.give_up()),
             }
         }
-        news
+        reports
     }
 
     /// Kills the process, and returns a timeout result for each check in progress.
@@ -211,6 +233,7 @@ impl Checks {
         if let Some(process) = self.process.take() {
             reaping::signal_child(process.pid, Signal::SIGKILL);
         }
+
         self.under_way
             .drain(..)
             .map(|(id, _)| FromInit::Checked { id, how: None, output: String::new() })
@@ -220,15 +243,19 @@ impl Checks {
 
 fn start(launch: &Launch, task_output: Option<&OwnedFd>) -> nix::Result<Process> {
     let (ours, theirs) = link::pair()?;
-    let name = launch.spec.env.get(readiness::VARIABLE).filter(|_| launch.spec.notify);
     // Open the socket before the fork, so that it exists before the command starts.
-    let listening = name.map(|name| readiness::open(name.as_str())).transpose()?;
+    let listening = match launch.spec.env.get(readiness::VARIABLE) {
+        Some(name) if launch.spec.notify => Some(readiness::open(name.as_str())?),
+        _ => None,
+    };
+
     match reaping::fork_helper()? {
         Fork::Parent(pid) => Ok(Process { pid, wire: ours }),
         Fork::Child => {
             drop(ours);
             priority::make_ordinary(launch.ordinary.nice);
-            kernel::exit_now(i32::from(live(launch, theirs, listening, task_output).is_err()));
+            let outcome = live(launch, theirs, listening, task_output);
+            kernel::exit_now(i32::from(outcome.is_err()));
         }
     }
 }
@@ -241,43 +268,21 @@ fn live(
     task_output: Option<&OwnedFd>,
 ) -> nix::Result<()> {
     kernel::die_with_parent(None)?;
-    // Its number may be one of those that are assigned first.
-    let task_output =
-        task_output.and_then(|pipe| fcntl(pipe, FcntlArg::F_DUPFD_CLOEXEC(TASK_OUTPUT_FD + 1)).ok());
-    kernel::place_fd(wire.as_fd(), WIRE_FD)?;
-    let readiness = match &listening {
-        Some(socket) => {
-            kernel::place_fd(socket.as_fd(), READINESS_FD)?;
-            Some(Readiness::at(kernel::inherited(READINESS_FD)))
-        }
-        None => None,
-    };
-    std::mem::forget((wire, listening));
-    // In particular, close the init's socket to the guard: its hang-up tells the guard that the init has exited.
-    let task_output = match task_output.map(kernel::inherited) {
-        Some(pipe) => {
-            kernel::place_fd(pipe.as_fd(), TASK_OUTPUT_FD)?;
-            Some(kernel::inherited(TASK_OUTPUT_FD))
-        }
-        None => None,
-    };
-    kernel::close_from(TASK_OUTPUT_FD + 1, false);
-    for (fd, is_used) in [(READINESS_FD, readiness.is_some()), (TASK_OUTPUT_FD, task_output.is_some())] {
-        if !is_used {
-            let _was_not_open = nix::unistd::close(fd);
-        }
-    }
+    let Descriptors { wire, readiness, task_output } = Descriptors::keep_only(wire, listening, task_output)?;
+
     nix::sys::prctl::set_name(c"muster-check")?;
     title::show(&format!("check {}", launch.name));
+
     let mut mask = SigSet::empty();
     mask.add(Signal::SIGCHLD);
     let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
     memory::release_program_pages();
+
     // Keep the mounts busy. A host shutdown unmounts idle file systems while the task still runs, and the task would then write to
     // the underlying directory. `O_PATH` opens nothing in the file system itself.
     let hold = |path: &String| open(path.as_str(), OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()).ok();
     let _mounted: Vec<OwnedFd> = launch.spec.mounts.iter().filter_map(hold).collect();
-    let wire = kernel::inherited(WIRE_FD);
+
     let mut runner = Runner {
         launch,
         wire,
@@ -290,6 +295,56 @@ fn live(
     };
     while runner.turn()? {}
     Ok(())
+}
+
+/// The descriptors that the health check process keeps after its fork.
+struct Descriptors {
+    wire: OwnedFd,
+    readiness: Option<Readiness>,
+    task_output: Option<OwnedFd>,
+}
+
+impl Descriptors {
+    /// Moves the descriptors to their fixed numbers, and closes all others except the standard streams.
+    fn keep_only(
+        wire: OwnedFd,
+        listening: Option<OwnedFd>,
+        task_output: Option<&OwnedFd>,
+    ) -> nix::Result<Self> {
+        // The pipe is placed last, and its current number may be one of those that are assigned before it.
+        let output_copy =
+            task_output.and_then(|pipe| fcntl(pipe, FcntlArg::F_DUPFD_CLOEXEC(TASK_OUTPUT_FD + 1)).ok());
+
+        kernel::place_fd(wire.as_fd(), WIRE_FD)?;
+        let readiness = match &listening {
+            Some(socket) => {
+                kernel::place_fd(socket.as_fd(), READINESS_FD)?;
+                Some(Readiness::at(kernel::inherited(READINESS_FD)))
+            }
+            None => None,
+        };
+        // The original numbers are either reused or closed below, so `drop` must not close them.
+        std::mem::forget((wire, listening));
+
+        let task_output = match output_copy.map(kernel::inherited) {
+            Some(pipe) => {
+                kernel::place_fd(pipe.as_fd(), TASK_OUTPUT_FD)?;
+                Some(kernel::inherited(TASK_OUTPUT_FD))
+            }
+            None => None,
+        };
+
+        // No copy of the init's socket to the guard may remain: its hang-up tells the guard that the init has exited.
+        kernel::close_from(TASK_OUTPUT_FD + 1, false);
+        if readiness.is_none() {
+            let _was_not_open = nix::unistd::close(READINESS_FD);
+        }
+        if task_output.is_none() {
+            let _was_not_open = nix::unistd::close(TASK_OUTPUT_FD);
+        }
+
+        Ok(Self { wire: kernel::inherited(WIRE_FD), readiness, task_output })
+    }
 }
 
 struct Running {
@@ -316,92 +371,127 @@ impl Runner<'_> {
     /// Runs one iteration, checking the kill deadline before any other event. Returns false if the init has exited, or if the
     /// deadline has passed and the task was killed.
     fn turn(&mut self) -> nix::Result<bool> {
-        let ready = self.readiness.as_ref().map_or(-1, Readiness::fd);
-        let deadline = self.backstop.as_mut().map_or(Ok(-1), Backstop::arm)?;
-        let fds = [self.signals.as_fd().as_raw_fd(), self.wire.as_raw_fd(), ready, deadline];
-        let all = fds.into_iter().chain(self.running.iter().map(|check| check.output.fd()));
-        let mut entries: Vec<_> =
-            all.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 }).collect();
+        // `poll` ignores a descriptor of -1.
+        let readiness_fd = self.readiness.as_ref().map_or(-1, Readiness::fd);
+        let backstop_fd = match &mut self.backstop {
+            Some(backstop) => backstop.arm()?,
+            None => -1,
+        };
+        let own_fds = [self.signals.as_fd().as_raw_fd(), self.wire.as_raw_fd(), readiness_fd, backstop_fd];
+        let output_fds = self.running.iter().map(|check| check.output.fd());
+        let mut entries: Vec<_> = own_fds
+            .into_iter()
+            .chain(output_fds)
+            .map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 })
+            .collect();
+
         let now = clock::now();
-        let next = self.running.iter().map(|check| clock::until(now, check.deadline_ns)).min();
-        kernel::poll_for(&mut entries, next).map_err(|_| Errno::EIO)?;
+        let timeout = self.running.iter().map(|check| clock::until(now, check.deadline_ns)).min();
+        kernel::poll_for(&mut entries, timeout).map_err(|_| Errno::EIO)?;
         if self.backstop.as_ref().is_some_and(Backstop::kill_if_due) {
             return Ok(false);
         }
-        let [signals, wire, ready] = [0, 1, 2].map(|index| entries[index].revents != 0);
-        self.running.iter_mut().for_each(|check| check.output.read());
+
+        let has_child_signal = entries[0].revents != 0;
+        let has_message = entries[1].revents != 0;
+        let has_notification = entries[2].revents != 0;
+        for check in &mut self.running {
+            check.output.read();
+        }
+
         let mut must_flush = false;
-        if wire {
+        if has_message {
             match link::receive(&self.wire, false) {
                 Ok(Some(message)) => match message.parse() {
                     Some(ToInit::Check { id, argv, timeout_ms }) => self.start(id, &argv, timeout_ms),
+                    // Later messages of this kind only wake the loop, which reads the page in every iteration.
                     Some(ToInit::Deadline) if self.backstop.is_none() => {
                         let page = message.fds.first();
                         self.backstop = page.and_then(|page| Backstop::new(self.launch.isolation, page));
                     }
                     Some(ToInit::Flush) => must_flush = true,
-                    Some(ToInit::Run { socket }) => {
-                        // If the fork fails, the agent notices that nothing connects to its socket.
-                        self.exec_sessions.extend(exec_session::start(
-                            self.launch,
-                            &socket,
-                            self.exec_sessions.len(),
-                        ));
-                    }
+                    Some(ToInit::Run { socket }) => self.start_exec_session(&socket),
                     _ => {}
                 },
                 Err(Errno::EAGAIN | Errno::EINTR) => {}
                 Ok(None) | Err(_) => return Ok(false),
             }
         }
+
         // Reap first, so that a check that exited in time is not reported as timed out when this process runs late.
-        if signals {
+        if has_child_signal {
             while self.signals.read_signal()?.is_some() {}
             self.reap()?;
         }
         self.end_late();
+
         // Handled last because it may block: see `readiness`.
-        if (ready || must_flush) && self.readiness.as_mut().is_some_and(Readiness::receive) {
-            // Errors are ignored as in `send_result`.
-            let _init_gone = link::send_json(self.wire.as_fd(), &FromInit::Ready);
+        if has_notification || must_flush {
+            self.forward_readiness();
         }
         if must_flush {
-            let _init_gone = link::send_json(self.wire.as_fd(), &FromInit::Flushed);
+            self.send(&FromInit::Flushed);
         }
         Ok(true)
     }
 
+    /// Sends a message to the init. Errors are ignored: if the init has exited, this process is about to be killed.
+    fn send(&self, message: &FromInit) {
+        let _init_gone = link::send_json(self.wire.as_fd(), message);
+    }
+
+    fn forward_readiness(&mut self) {
+        let Some(readiness) = &mut self.readiness else { return };
+        let is_ready = readiness.receive();
+        if is_ready {
+            self.send(&FromInit::Ready);
+        }
+    }
+
+    fn start_exec_session(&mut self, socket: &str) {
+        // If the fork fails, the agent notices that nothing connects to its socket.
+        if let Some(watcher) = exec_session::start(self.launch, socket, self.exec_sessions.len()) {
+            self.exec_sessions.push(watcher);
+        }
+    }
+
+    /// Reports the end of a check. The output of a failed one goes to the task's log instead of into the report.
     fn send_result(&mut self, id: u64, how: Option<ExitHow>, output: Capture) {
         let mut output = output.finish();
         if how != Some(ExitHow::Code(0)) {
-            self.failures.record(&std::mem::take(&mut output), &self.launch.spec.hidden);
+            self.failures.record(&output, &self.launch.spec.hidden);
+            output.clear();
         }
-        // If the init has exited, the send fails and this process is about to be killed.
-        let _init_gone = link::send_json(self.wire.as_fd(), &FromInit::Checked { id, how, output });
+
+        self.send(&FromInit::Checked { id, how, output });
     }
 
     fn start(&mut self, id: u64, argv: &[String], timeout_ms: u64) {
-        let (output, writing) =
-            Capture::open().map_or((Capture::default(), None), |(it, writing)| (it, Some(writing)));
+        // Without a pipe, the check still runs, and its output is discarded.
+        let (output, output_writer) = match Capture::open() {
+            Ok((capture, writer)) => (capture, Some(writer)),
+            Err(_) => (Capture::default(), None),
+        };
         let command = Command {
             launch: self.launch,
             argv,
             program: None,
             input: None,
-            output: writing.as_ref().map(AsFd::as_fd),
+            output: output_writer.as_ref().map(AsFd::as_fd),
             wire: None,
             stdio: None,
         };
-        let started =
-            pipe2(OFlag::O_CLOEXEC).ok().and_then(|(_, failing)| command.fork(failing.as_fd()).ok());
-        match started {
-            Some(pid) => {
-                let now_ns = clock::now().boottime_ns;
-                let deadline_ns = now_ns.saturating_add(timeout_ms.saturating_mul(1_000_000));
-                self.running.push(Running { id, pid, deadline_ns, output });
-            }
-            None => self.send_result(id, None, output),
-        }
+
+        // The failure pipe is not read: a check that cannot be executed fails through its exit status.
+        let started = match pipe2(OFlag::O_CLOEXEC) {
+            Ok((_failure_reader, failure_writer)) => command.fork(failure_writer.as_fd()).ok(),
+            Err(_) => None,
+        };
+        let Some(pid) = started else { return self.send_result(id, None, output) };
+
+        let timeout_ns = timeout_ms.saturating_mul(1_000_000);
+        let deadline_ns = clock::now().boottime_ns.saturating_add(timeout_ns);
+        self.running.push(Running { id, pid, deadline_ns, output });
     }
 
     /// Kills the checks that have exceeded their timeout, and reports them as timed out.
@@ -409,7 +499,8 @@ impl Runner<'_> {
         let now_ns = clock::now().boottime_ns;
         while let Some(index) = self.running.iter().position(|check| check.deadline_ns <= now_ns) {
             let late = self.running.swap_remove(index);
-            // Kill the whole process group: a check is often a shell with children.
+
+            // Kill the whole process group: a check is often a shell with children. The group exists only after its `setsid`.
             let _ended = kill(Pid::from_raw(-late.pid.as_raw()), Signal::SIGKILL);
             let _ended = kill(late.pid, Signal::SIGKILL);
             self.send_result(late.id, None, late.output);

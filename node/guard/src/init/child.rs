@@ -1,7 +1,7 @@
 //! Set-up of a task's process between fork and exec.
 
 use std::collections::BTreeMap;
-use std::ffi::{CStr, CString};
+use std::ffi::CString;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
@@ -43,7 +43,8 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    fn at(step: &'static str) -> impl Fn(Errno) -> Self {
+    /// Converts the errno of a step, for use with `map_err`.
+    pub(crate) fn at(step: &'static str) -> impl Fn(Errno) -> Self {
         move |errno| Self { step: step.to_owned(), errno }
     }
 
@@ -54,6 +55,13 @@ impl Failure {
         message.truncate(FAILURE_BYTES_MAX);
         // If that process has exited, there is no reader for the error.
         let _unread = nix::unistd::write(pipe, &message);
+    }
+
+    /// Decodes the message of [`Self::write_to`]. Returns `None` for the end of the pipe, which a successful exec causes.
+    pub(crate) fn parse(message: &[u8]) -> Option<Self> {
+        let (errno, step) = message.split_first_chunk::<4>()?;
+        let errno = Errno::from_raw(i32::from_be_bytes(*errno));
+        Some(Self { step: String::from_utf8_lossy(step).into_owned(), errno })
     }
 
     /// A failure caused by the value of `key` in the task's spec.
@@ -105,7 +113,9 @@ impl Command<'_> {
     fn fork_in_cgroup(&self) -> nix::Result<Fork> {
         let Some(path) = self.launch.cgroup.as_deref() else { return kernel::fork(0) };
         let directory = open(path, OFlag::O_DIRECTORY | OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty());
+
         match directory.and_then(|directory| kernel::fork_into_cgroup(directory.as_fd())) {
+            Ok(side) => Ok(side),
             // After a transient error the task's other processes are in the cgroup, and may just have been frozen (R29).
             Err(errno @ (Errno::EAGAIN | Errno::ENOMEM | Errno::EMFILE | Errno::ENFILE))
                 if self.launch.spec.suspend_ms > 0 =>
@@ -114,19 +124,23 @@ impl Command<'_> {
             }
             // The PID namespace is enough to contain the task without a cgroup.
             Err(_) => kernel::fork(0),
-            side => side,
         }
     }
 
+    /// Sets up the forked process and executes the command. Returns only on failure.
     fn become_task(&self) -> Result<std::convert::Infallible, Failure> {
         let spec = &self.launch.spec;
         if let Some(wire) = self.wire {
             link::send_json(wire, &FromInit::Exec).map_err(Failure::at("notify the guard"))?;
         }
+
         nix::unistd::setsid().map_err(Failure::at("create a session"))?;
         self.connect_output().map_err(Failure::at("connect the output"))?;
+
+        // These can need the privileges that the change of user drops.
         self.ordinary_priority()?;
         self.limits()?;
+
         let identity = Identity::find(spec)?;
         // Read the environment files before switching to the user, who may lack permission.
         let environment = environment(spec, identity.as_ref())?;
@@ -136,23 +150,35 @@ impl Command<'_> {
         if spec.low_ports && !Uid::effective().is_root() {
             self.keep_low_ports()?;
         }
-        let is_check = self.wire.is_none();
-        if let Some(signal) = spec.release_signal.filter(|_| !is_check) {
-            let signal = Signal::try_from(signal).map_err(Failure::at("select the release signal"))?;
-            nix::sys::prctl::set_pdeathsig(signal).map_err(Failure::at("set the release signal"))?;
-        } else if is_check || self.launch.isolation == Isolation::Nothing {
-            // Must follow the change of user, which clears the parent-death signal.
-            kernel::die_with_parent(None).map_err(Failure::at("set the parent-death signal"))?;
-        }
+        // Must follow the change of user, which clears the parent-death signal.
+        self.set_parent_death_signal()?;
+
         let directory = spec.directory.as_deref().unwrap_or("/");
         nix::unistd::chdir(directory).map_err(Failure::at(ENTER_DIRECTORY))?;
         if let Some(umask) = spec.umask {
             nix::sys::stat::umask(Mode::from_bits_truncate(umask));
         }
+
+        // An exec preserves ignored and blocked signals, and open descriptors.
         kernel::default_signal_actions();
         SigSet::empty().thread_set_mask().map_err(Failure::at("unblock signals"))?;
         kernel::close_from(3, true);
         Err(execute(self.program, self.argv, &environment))
+    }
+
+    fn set_parent_death_signal(&self) -> Result<(), Failure> {
+        let is_main = self.wire.is_some();
+        if is_main && let Some(signal) = self.launch.spec.release_signal {
+            // A holder must release its resource even if its init is killed.
+            let signal = Signal::try_from(signal).map_err(Failure::at("select the release signal"))?;
+            return nix::sys::prctl::set_pdeathsig(signal).map_err(Failure::at("set the release signal"));
+        }
+
+        // A main process in a PID namespace needs no signal, because the namespace dies with the init.
+        if !is_main || self.launch.isolation == Isolation::Nothing {
+            kernel::die_with_parent(None).map_err(Failure::at("set the parent-death signal"))?;
+        }
+        Ok(())
     }
 
     fn keep_low_ports(&self) -> Result<(), Failure> {
@@ -169,12 +195,16 @@ impl Command<'_> {
 
     fn connect_output(&self) -> nix::Result<()> {
         if let Some(stdio) = self.stdio {
-            (0..).zip(stdio).try_for_each(|(target, fd)| kernel::place_fd(fd, target))?;
+            for (target, fd) in (0..).zip(stdio) {
+                kernel::place_fd(fd, target)?;
+            }
             return terminal::set_controlling_terminal();
         }
+
         let null: OwnedFd = open("/dev/null", OFlag::O_RDWR | OFlag::O_CLOEXEC, Mode::empty())?;
+        let input = self.input.unwrap_or(null.as_fd());
         let output = self.output.unwrap_or(null.as_fd());
-        kernel::place_fd(self.input.unwrap_or(null.as_fd()), 0)?;
+        kernel::place_fd(input, 0)?;
         kernel::place_fd(output, 1)?;
         kernel::place_fd(output, 2)
     }
@@ -183,7 +213,9 @@ impl Command<'_> {
         let ordinary = self.launch.ordinary;
         // Lowering the score is refused without privileges, but in that case the guard could not lower its own either.
         let _refused = std::fs::write("/proc/self/oom_score_adj", ordinary.oom_score_adj.to_string());
+
         nix::sys::prctl::set_timerslack(USUAL_TIMER_SLACK_NS).map_err(Failure::at("set the timer slack"))?;
+
         // The init's children already have ordinary priority. A negative nice value is refused without privileges.
         let _refused = kernel::set_ordinary_priority(ordinary.nice);
         Ok(())
@@ -191,10 +223,10 @@ impl Command<'_> {
 
     fn limits(&self) -> Result<(), Failure> {
         if let Some(soft) = self.launch.ordinary.core_bytes {
-            let given_back = getrlimit(Resource::RLIMIT_CORE)
-                .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_CORE, soft.min(hard), hard));
-            given_back.map_err(Failure::at("set the limits"))?;
+            let (_, hard) = getrlimit(Resource::RLIMIT_CORE).map_err(Failure::at("set the limits"))?;
+            setrlimit(Resource::RLIMIT_CORE, soft.min(hard), hard).map_err(Failure::at("set the limits"))?;
         }
+
         let limits = &self.launch.spec.limits;
         let all = [
             (Resource::RLIMIT_NOFILE, limits.nofile),
@@ -206,19 +238,23 @@ impl Command<'_> {
             (Resource::RLIMIT_STACK, limits.stack_bytes),
         ];
         for (resource, limit) in all {
-            if let Some(limit) = limit {
-                setrlimit(resource, limit, limit).map_err(|errno| match getrlimit(resource) {
-                    Ok((_, most)) if resource == Resource::RLIMIT_NOFILE && most < limit => Failure::of(
-                        "limits",
-                        &format!("open_files is {limit}, but this host allows {most}"),
-                        errno,
-                    ),
-                    _ => Failure::at("set the limits")(errno),
-                })?;
-            }
+            let Some(limit) = limit else { continue };
+            setrlimit(resource, limit, limit).map_err(|errno| limit_failure(resource, limit, errno))?;
         }
         Ok(())
     }
+}
+
+/// Describes a limit that was refused. For open files, it names the host's maximum if that is the cause.
+fn limit_failure(resource: Resource, limit: u64, errno: Errno) -> Failure {
+    if let Ok((_, hard)) = getrlimit(resource)
+        && resource == Resource::RLIMIT_NOFILE
+        && hard < limit
+    {
+        let fault = format!("open_files is {limit}, but this host allows {hard}");
+        return Failure::of("limits", &fault, errno);
+    }
+    Failure::at("set the limits")(errno)
 }
 
 /// Builds the complete environment, and creates the runtime and state directories that it names.
@@ -227,12 +263,17 @@ pub(crate) fn environment(
     identity: Option<&Identity>,
 ) -> Result<BTreeMap<String, EnvText>, Failure> {
     let mut all = spec.env.clone();
+
     let from_files = env_file::read(&spec.env_files).map_err(|(path, error)| {
         Failure::of("env_file", &format!("cannot read '{path}': {error}"), errno_of(&error))
     })?;
-    // Environment files cannot override Muster's own variables.
-    let is_the_tasks = |(name, _): &(String, String)| !name.starts_with("MUSTER_");
-    all.extend(from_files.into_iter().filter(is_the_tasks).map(|(name, value)| (name, value.into())));
+    for (name, value) in from_files {
+        // Environment files cannot override Muster's own variables.
+        if !name.starts_with("MUSTER_") {
+            all.insert(name, value.into());
+        }
+    }
+
     for (variable, base, name) in [
         ("RUNTIME_DIRECTORY", "/run", &spec.runtime_directory),
         ("STATE_DIRECTORY", "/var/lib", &spec.state_directory),
@@ -245,6 +286,8 @@ pub(crate) fn environment(
         })?;
         all.insert(variable.to_owned(), path.display().to_string().into());
     }
+
+    // The remaining variables are only defaults.
     all.entry("PATH".to_owned()).or_insert_with(|| USUAL_PATH.into());
     for (name, value) in identity.map_or_else(identity::own_variables, Identity::variables) {
         all.entry(name.to_owned()).or_insert(value.into());
@@ -254,26 +297,26 @@ pub(crate) fn environment(
 
 /// Executes the command, searching PATH if needed. Returns only on failure.
 fn execute(program: Option<&str>, argv: &[String], environment: &BTreeMap<String, EnvText>) -> Failure {
-    let plain = Failure::at(EXECUTE);
-    let c_string = |text: &str| CString::new(text).map_err(|_| Errno::EINVAL);
-    let argv_c = argv.iter().map(|text| c_string(text)).collect::<Result<Vec<_>, _>>();
-    let variables = environment.iter().map(|(name, value)| c_string(&format!("{name}={}", value.as_str())));
-    let (Ok(argv_c), Ok(variables)) = (argv_c, variables.collect::<Result<Vec<_>, _>>()) else {
-        return plain(Errno::EINVAL);
-    };
-    let Some(name) = program.or(argv.first().map(String::as_str)) else { return plain(Errno::EINVAL) };
+    let failed = Failure::at(EXECUTE);
+
+    // A conversion fails if the text contains a NUL byte.
+    let arguments: Result<Vec<_>, _> = argv.iter().map(|argument| CString::new(argument.as_str())).collect();
+    let Ok(arguments) = arguments else { return failed(Errno::EINVAL) };
+    let variables: Result<Vec<_>, _> =
+        environment.iter().map(|(name, value)| CString::new(format!("{name}={}", value.as_str()))).collect();
+    let Ok(variables) = variables else { return failed(Errno::EINVAL) };
+    let Some(name) = program.or(argv.first().map(String::as_str)) else { return failed(Errno::EINVAL) };
+
     let search = environment["PATH"].as_str();
-    let attempt = |path: &str| match c_string(path) {
-        Ok(path_c) => failure_of(Path::new(path), &path_c, (&argv_c, &variables), search),
-        Err(errno) => plain(errno),
-    };
     if name.contains('/') {
-        return attempt(name);
+        return execute_path(name, &arguments, &variables, search);
     }
-    let mut reason = plain(Errno::ENOENT);
+
+    let mut reason = failed(Errno::ENOENT);
     for directory in search.split(':').filter(|directory| !directory.is_empty()) {
-        let failure = attempt(&format!("{directory}/{name}"));
+        let failure = execute_path(&format!("{directory}/{name}"), &arguments, &variables, search);
         match failure.errno {
+            // The directory has no such program. A missing interpreter has the same errno, but another step.
             Errno::ENOENT | Errno::ENOTDIR if failure.step == EXECUTE => {}
             // A later directory may contain a usable executable. If none does, report this error.
             Errno::ENOENT | Errno::EACCES => reason = failure,
@@ -283,21 +326,19 @@ fn execute(program: Option<&str>, argv: &[String], environment: &BTreeMap<String
     reason
 }
 
-fn failure_of(
-    path: &Path,
-    path_c: &CStr,
-    (argv, environment): (&[CString], &[CString]),
-    search: &str,
-) -> Failure {
-    let fault = program::fault_before(path, search);
-    let (errno, fault) = match fault {
-        Some(fault) => (Errno::ENOENT, Some(fault)),
-        None => match nix::unistd::execve(path_c, argv, environment) {
-            Ok(never) => match never {},
-            Err(errno) => (errno, program::fault_after(path, errno)),
-        },
-    };
-    fault.map_or_else(|| Failure::at(EXECUTE)(errno), |fault| Failure::of("command", &fault, errno))
+/// Executes the file at `path`. Returns only on failure, with the cause if that is known. `search` is the task's PATH.
+fn execute_path(path: &str, arguments: &[CString], variables: &[CString], search: &str) -> Failure {
+    let Ok(c_path) = CString::new(path) else { return Failure::at(EXECUTE)(Errno::EINVAL) };
+    let path = Path::new(path);
+    if let Some(fault) = program::fault_before(path, search) {
+        return Failure::of("command", &fault, Errno::ENOENT);
+    }
+
+    let Err(errno) = nix::unistd::execve(&c_path, arguments, variables);
+    match program::fault_after(path, errno) {
+        Some(fault) => Failure::of("command", &fault, errno),
+        None => Failure::at(EXECUTE)(errno),
+    }
 }
 
 #[cfg(test)]

@@ -108,7 +108,10 @@ impl Output {
 
     /// Returns the descriptor on which the drop counts arrive, or -1 before [`Self::end`] and after the last count.
     pub(crate) fn drop_count_fd(&self) -> i32 {
-        self.process.as_ref().filter(|_| self.ending).map_or(-1, |process| process.wire.as_raw_fd())
+        match &self.process {
+            Some(process) if self.ending => process.wire.as_raw_fd(),
+            _ => -1,
+        }
     }
 
     /// Returns the PID of the process while it is running.

@@ -36,8 +36,13 @@ impl Interpreter {
     /// Returns the program name if the line has the simple form `#!/usr/bin/env NAME`.
     fn looked_up(&self) -> Option<&str> {
         let is_env = Path::new(&self.path).file_name().is_some_and(|name| name == "env");
-        let word = Some(self.argument.as_str()).filter(|_| is_env)?;
-        (!word.is_empty() && !word.starts_with('-') && !word.contains([' ', '\t', '='])).then_some(word)
+        if !is_env {
+            return None;
+        }
+
+        let word = self.argument.as_str();
+        let is_plain_name = !word.is_empty() && !word.starts_with('-') && !word.contains([' ', '\t', '=']);
+        is_plain_name.then_some(word)
     }
 }
 

@@ -113,8 +113,11 @@ impl Reaper {
 
     /// The descriptor that becomes readable when [`Self::note_main_exit`] must be called, or -1.
     pub(super) fn main_exit_fd(&self) -> i32 {
-        let running = self.main.as_ref().filter(|main| main.overdue_at_ns.is_none());
-        running.map_or(-1, |main| main.pidfd.as_raw_fd())
+        // The pidfd stays readable after the exit, so it is polled only until that has been noted.
+        match &self.main {
+            Some(main) if main.overdue_at_ns.is_none() => main.pidfd.as_raw_fd(),
+            _ => -1,
+        }
     }
 
     /// Starts the time limit for the report of the command's exit.
@@ -147,34 +150,39 @@ impl Reaper {
 
     /// Whether any process of the task remains. `None` if the reaper has died without knowing.
     pub(super) const fn has_processes(&self) -> Option<bool> {
-        match (self.is_empty, self.pid) {
-            (true, _) => Some(false),
-            (false, Some(_)) => Some(true),
-            (false, None) => None,
+        if self.is_empty {
+            return Some(false);
         }
+
+        // The reaper runs until the task's last process has exited.
+        if self.pid.is_some() { Some(true) } else { None }
     }
 
     /// Reads all queued reports.
     pub(super) fn receive(&mut self) {
         while let Some(wire) = &self.wire {
             match link::receive(wire, false) {
-                Ok(Some(message)) => match message.parse() {
-                    Some(Report::Forked { pid }) => {
-                        let pidfd = message.fds.into_iter().next();
-                        self.main = pidfd.map(|pidfd| Main::new(Pid::from_raw(pid), pidfd));
-                    }
-                    Some(Report::Exited { how, is_last }) => {
-                        self.main = None;
-                        self.exit = Some(how);
-                        self.is_empty = is_last;
-                    }
-                    Some(Report::Empty) => self.is_empty = true,
-                    None => {}
-                },
+                Ok(Some(message)) => self.handle_report(message),
                 Err(Errno::EAGAIN) => return,
                 Err(Errno::EINTR) => {}
                 Ok(None) | Err(_) => self.wire = None,
             }
+        }
+    }
+
+    fn handle_report(&mut self, message: link::Received) {
+        match message.parse() {
+            Some(Report::Forked { pid }) => {
+                let pidfd = message.fds.into_iter().next();
+                self.main = pidfd.map(|pidfd| Main::new(Pid::from_raw(pid), pidfd));
+            }
+            Some(Report::Exited { how, is_last }) => {
+                self.main = None;
+                self.exit = Some(how);
+                self.is_empty = is_last;
+            }
+            Some(Report::Empty) => self.is_empty = true,
+            None => {}
         }
     }
 
@@ -183,11 +191,15 @@ impl Reaper {
         self.receive();
         self.read_signals(signals)?;
 
-        if let Some(reaper) = self.pid.filter(|reaper| reaping::is_running(*reaper)) {
+        if let Some(reaper) = self.pid
+            && reaping::is_running(reaper)
+        {
             // A reaper that the task has stopped would never report an exit.
             reaping::signal_child(reaper, Signal::SIGCONT);
             return Ok(());
         }
+
+        // The reaper may have sent a last report since the socket was read.
         self.pid = None;
         self.receive();
 
@@ -203,7 +215,11 @@ impl Reaper {
     fn read_signals(&mut self, signals: &SignalFd) -> nix::Result<()> {
         while let Some(signal) = signals.read_signal()? {
             let sender = Pid::from_raw(signal.ssi_pid.cast_signed());
-            let Some(main) = self.main.as_mut().filter(|main| main.pid == sender) else { continue };
+            let Some(main) = &mut self.main else { continue };
+            if main.pid != sender {
+                continue;
+            }
+
             match signal.ssi_code {
                 libc::CLD_EXITED => main.signalled = Some(ExitHow::Code(signal.ssi_status)),
                 libc::CLD_KILLED | libc::CLD_DUMPED => {
@@ -217,7 +233,9 @@ impl Reaper {
 
     /// Removes the reaper's real-time priority, if it has any. Must precede its kill, because an exiting process reaps its zombies.
     pub(super) fn prepare_for_kill(&self) {
-        if let Some(reaper) = self.pid.filter(|reaper| reaping::is_running(*reaper)) {
+        if let Some(reaper) = self.pid
+            && reaping::is_running(reaper)
+        {
             priority::lower(reaper);
         }
     }
@@ -242,10 +260,13 @@ fn fork_command(
         let report = serde_json::to_vec(&Report::Forked { pid: pid.as_raw() }).map_err(|_| Errno::EINVAL)?;
         link::send_fds(wire, &report, &[kernel::pidfd_open(pid)?.as_fd()])
     };
-    let main = command.fork_with(failure, report_fork).map_err(|failed| {
-        failed.write_to(failure);
-        failed.errno
-    })?;
+    let main = match command.fork_with(failure, report_fork) {
+        Ok(main) => main,
+        Err(failed) => {
+            failed.write_to(failure);
+            return Err(failed.errno);
+        }
+    };
 
     title::show(&format!("reap {}", command.launch.name));
     Ok(main)
@@ -254,18 +275,22 @@ fn fork_command(
 /// Reaps until no process of the task remains. With `is_urgent`, the reaper has real-time priority while it sleeps.
 fn reap_all(main: Pid, wire: &OwnedFd, is_urgent: bool, nice: i32) -> nix::Result<()> {
     memory::release_program_pages();
+
+    // `None` once the command has been reaped, because another process may then get its PID.
     let mut main = Some(main);
     loop {
         if is_urgent {
             priority::raise_guard();
         }
-        // nix fails to decode a death by a real-time signal, so the result is not used.
+        // Reaping needs ordinary priority, so this only waits. nix fails to decode a death by a real-time signal, so the result
+        // is not used.
         let _has_exited = waitid(Id::All, WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
         priority::make_ordinary(nice);
 
         let mut exit = None;
         while let Some((pid, how)) = kernel::ended_child()? {
-            if main.take_if(|main| *main == pid).is_some() {
+            if main == Some(pid) {
+                main = None;
                 exit = Some(how);
             }
         }

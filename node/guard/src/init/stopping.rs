@@ -45,6 +45,7 @@ impl Init {
             // Sent to all processes, SIGKILL would also kill the log process before it has written the final output.
             return self.kill_main();
         }
+
         self.stopping = true;
         // A stopped process needs SIGCONT to handle the stop signal.
         for signal in [signal, Signal::SIGCONT] {
@@ -58,7 +59,10 @@ impl Init {
     /// Sends the main process SIGKILL, or its release signal, and ends any graceful stop. Once it has exited, the rest is killed.
     pub(super) fn kill_main(&mut self) {
         self.stopping = false;
-        self.reaper.signal_main(self.release_signal().unwrap_or(Signal::SIGKILL));
+        let signal = self.release_signal().unwrap_or(Signal::SIGKILL);
+        self.reaper.signal_main(signal);
+
+        // The main process may have exited already. A kill does not wait for the readiness notification that `conclude` requests.
         self.conclude();
         self.checks.end_flush();
     }
@@ -74,6 +78,7 @@ impl Init {
         // The command may have started since the last iteration of the loop.
         self.reaper.receive();
         let Some(main) = self.reaper.main() else { return };
+
         self.reaper.signal_main(signal);
         self.reaper.signal_main(Signal::SIGCONT);
         // The command has its signal, and the guard may kill the init during the wait.
@@ -81,7 +86,8 @@ impl Init {
 
         let until_ns = clock::now().boottime_ns.saturating_add(RELEASE_TIMEOUT_NS);
         while clock::now().boottime_ns < until_ns {
-            if kernel::wait_readable(main, POLL_INTERVAL_MS).unwrap_or(true) {
+            let has_exited = kernel::wait_readable(main, POLL_INTERVAL_MS).unwrap_or(true);
+            if has_exited {
                 return;
             }
         }
@@ -97,32 +103,44 @@ impl Init {
         }
 
         let mut helpers = self.helpers();
-        helpers.extend(self.reaper.pid());
+        if let Some(reaper) = self.reaper.pid() {
+            helpers.push(reaper);
+        }
         others::named(&helpers)
     }
 
     /// Whether any process of the task remains. Without the reaper, only a `/proc` with this process's PIDs can tell.
     fn has_processes(&self) -> bool {
-        self.reaper.has_processes().unwrap_or_else(|| {
-            let has_matching_proc = self.has_own_proc || self.launch.isolation == Isolation::Nothing;
-            self.reaper.main().is_some() || (has_matching_proc && stray::has_descendants(&self.helpers()))
-        })
+        if let Some(has_processes) = self.reaper.has_processes() {
+            return has_processes;
+        }
+        if self.reaper.main().is_some() {
+            return true;
+        }
+
+        let has_matching_proc = self.has_own_proc || self.launch.isolation == Isolation::Nothing;
+        has_matching_proc && stray::has_descendants(&self.helpers())
     }
 
     /// The log process and the health check process. Their descendants do not belong to the task, unlike those of the reaper.
     pub(super) fn helpers(&self) -> Vec<Pid> {
-        self.output.as_ref().and_then(Output::pid).into_iter().chain(self.checks.pid()).collect()
+        let log_process = self.output.as_ref().and_then(Output::pid);
+        [log_process, self.checks.pid()].into_iter().flatten().collect()
     }
 
     /// When to stop waiting for the reaper's report of an exit. A graceful stop has its own limit.
     pub(super) fn reaper_overdue_at_ns(&self) -> Option<u64> {
-        self.reaper.overdue_at_ns().filter(|_| !self.stopping)
+        if self.stopping {
+            return None;
+        }
+        self.reaper.overdue_at_ns()
     }
 
     /// Kills the task if its command has exited and the reaper gets no CPU, for example because a real-time process of the task
     /// spins. The exit status then arrives with `SIGCHLD`.
     pub(super) fn kill_if_reaper_is_overdue(&mut self) {
         if self.reaper_overdue_at_ns().is_some_and(|at_ns| at_ns <= clock::now().boottime_ns) {
+            // Restart the time limit, or the expired alarm would keep waking the init.
             self.reaper.note_main_exit();
             self.reaper.prepare_for_kill();
             self.signal_all(Some(Signal::SIGKILL));
@@ -139,6 +157,7 @@ impl Init {
 
         let wait_until_ns = Some(clock::now().boottime_ns.saturating_add(LAST_OUTPUT_NS));
         self.ended = Some(Ended { how, wait_until_ns });
+
         if matches!(how, ExitHow::Code(1..)) {
             // Readiness distinguishes the exit status of a job's program from that of a failed start.
             self.checks.flush(&self.launch);
@@ -153,10 +172,14 @@ impl Init {
     pub(super) fn exited(&self) -> Option<End> {
         let ended = self.ended.as_ref()?;
         let wait_until_ns = ended.wait_until_ns?;
+
+        let awaits_log = self.output.as_ref().is_some_and(|output| output.drop_count_fd() >= 0);
         // A readiness notification is no reason to postpone the kill of remaining processes.
-        let waits = self.output.as_ref().is_some_and(|output| output.drop_count_fd() >= 0)
-            || (self.checks.is_flushing() && !self.has_processes());
-        (!waits || wait_until_ns <= clock::now().boottime_ns).then_some(End::Exited(ended.how))
+        let must_wait = awaits_log || (self.checks.is_flushing() && !self.has_processes());
+        if must_wait && clock::now().boottime_ns < wait_until_ns {
+            return None;
+        }
+        Some(End::Exited(ended.how))
     }
 }
 

@@ -372,21 +372,27 @@ impl ReplicaSet {
     pub fn advance<R: Rules>(&mut self, context: &Context) -> Vec<Change> {
         let mut changes = Vec::new();
         self.watch_primary(context, &mut changes);
+
         self.advance_upgrade::<R>(context, &mut changes);
+        // P15: members and quorum do not change while an upgrade has stopped the primary's server.
         if self.is_offline_for_upgrade() {
             self.update_drain_exemptions(context, &mut changes);
             return changes;
         }
+
         if context.is_wanted {
             self.choose_seed(context);
             self.elect::<R>(context, &mut changes);
         }
+
         self.note_standbys::<R>(context);
         self.note_slots(context, &mut changes);
         self.pass_barrier::<R>(context, &mut changes);
+
         self.plan_members(context, &mut changes);
         self.plan_quorum(context);
         self.confirm_fork::<R>(context);
+
         // A member that has just left may have been the last one that the checks waited for.
         self.conclude_checks::<R>(context, &mut changes);
         self.update_drain_exemptions(context, &mut changes);

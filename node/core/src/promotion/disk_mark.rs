@@ -20,7 +20,11 @@ impl DiskMark {
     /// The mark to record. A delayed report, or that of a run which has not read its disk, must not lower it.
     #[must_use]
     pub fn later(recorded: Option<Self>, reported: Option<Self>) -> Option<Self> {
-        reported.filter(|mark| mark.count > recorded.map_or(0, |old| old.count)).or(recorded)
+        let recorded_count = recorded.map_or(0, |mark| mark.count);
+        match reported {
+            Some(mark) if mark.count > recorded_count => reported,
+            _ => recorded,
+        }
     }
 }
 

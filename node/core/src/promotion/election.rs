@@ -1,13 +1,15 @@
 //! Elections: when one begins, which responses count, and who wins (P1 to P7).
 
+mod explanation;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::rules::{Rules, Sound};
+use super::rules::Rules;
 use super::{
-    Activity, Change, Context, Data, Election, ElectionCause, Fork, Host, KEPT_FORKS, MemberId, Phase,
-    Position, Primary, Quorum, ReplicaSet,
+    Activity, Change, Context, Data, Election, ElectionCause, Fork, KEPT_FORKS, MemberId, Phase, Position,
+    Primary, Quorum, ReplicaSet,
 };
 use crate::id::Generation;
 use crate::time::Timestamp;
@@ -24,6 +26,22 @@ pub(super) struct Candidate {
     pub is_proven: bool,
     /// Whether a member that has not responded yet could be a better choice.
     may_improve: bool,
+}
+
+/// P6: the order of the members that have responded. The fields are compared from first to last, and the highest rank wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    position: Position,
+    is_requested: bool,
+    has_no_failed_probe: bool,
+    /// It is neither about to be stopped nor being replaced.
+    stays: bool,
+    /// It was the primary when the whole service was stopped.
+    resumes: bool,
+    has_failover_slots: bool,
+    weight: i64,
+    is_not_last_primary: bool,
+    lowest_id: Reverse<MemberId>,
 }
 
 impl Election {
@@ -43,32 +61,47 @@ impl ReplicaSet {
     /// P3: begins an election once the primary's session is closed or its guard has stopped its placement.
     pub(super) fn watch_primary(&mut self, context: &Context, changes: &mut Vec<Change>) {
         let Some(primary) = self.primary_mut() else { return };
-        let host = context.hosts.get(&primary.member);
-        match host.filter(|host| host.placement == Some((primary.generation, primary.session))) {
-            Some(host) => primary.is_stopping = host.is_stopping,
-            None => changes.extend(self.end_primary(context, self.timeline)),
+
+        if let Some(host) = context.hosts.get(&primary.member)
+            && host.placement == Some((primary.generation, primary.session))
+        {
+            primary.is_stopping = host.is_stopping;
+        } else if let Some(ended) = self.end_primary(context, self.timeline) {
+            changes.push(ended);
         }
     }
 
     /// Begins an election, if the primary of this timeline is the current one. The caller has proof that it no longer runs.
     pub fn end_primary(&mut self, context: &Context, timeline: u64) -> Option<Change> {
-        let primary = self.primary().filter(|_| self.timeline == timeline)?.clone();
+        if self.timeline != timeline {
+            return None;
+        }
+        let primary = self.primary()?.clone();
+
         let is_lost = context.hosts.get(&primary.member).is_none_or(|host| host.lost_since.is_some());
-        let cause = match (context.is_wanted, primary.is_stopping && !is_lost) {
-            (false, _) => ElectionCause::Restart,
-            (true, true) => ElectionCause::Switchover,
-            (true, false) => ElectionCause::Failover,
+        let cause = if !context.is_wanted {
+            ElectionCause::Restart
+        } else if primary.is_stopping && !is_lost {
+            ElectionCause::Switchover
+        } else {
+            ElectionCause::Failover
         };
-        let report = self.members.get(&primary.member).map(|member| &member.report);
-        // Probes are evaluated only while there is a primary.
-        let unfit =
-            context.hosts.iter().filter(|(_, host)| context.is_level_15 && host.failed_probe.is_some());
+
+        // Probes are evaluated only while there is a primary, so the election keeps their last outcomes.
+        let mut unfit = BTreeSet::new();
+        for (id, host) in &context.hosts {
+            if context.is_level_15 && host.failed_probe.is_some() {
+                unfit.insert(*id);
+            }
+        }
+
         self.phase = Phase::Electing(Election {
-            unfit: unfit.map(|(id, _)| *id).collect(),
-            requested: primary.switchover.map(|(to, _)| to),
-            last_position: report.and_then(|report| report.position),
+            unfit,
+            requested: primary.switchover.map(|(target, _)| target),
+            last_position: self.members.get(&primary.member).and_then(|member| member.report.position),
             ..Election::new(cause, context.now)
         });
+        // P2, P3: the new number also invalidates the responses to earlier elections.
         self.timeline = self.timeline.saturating_add(1);
         Some(Change::PrimaryEnded(primary.member, cause))
     }
@@ -78,35 +111,71 @@ impl ReplicaSet {
         if self.is_initialized() || !self.rule_out_earlier_bootstrap(context) {
             return;
         }
-        let data = |id: &MemberId| self.live_report(context, *id).map(|report| report.data);
-        let kept =
-            self.seed.filter(|seed| self.members.contains_key(seed) && data(seed) != Some(Data::Foreign));
-        let are_empty = context.hosts.len() > context.policy.confirmed_by() as usize
-            && context.hosts.keys().all(|id| data(id) == Some(Data::Empty));
-        let best = context.hosts.iter().max_by_key(|(id, host)| (host.weight, Reverse(**id)));
-        let adopted = context.adopt.filter(|id| self.members.contains_key(id));
-        self.seed = adopted.or(kept).or(best.filter(|_| are_empty).map(|(id, _)| *id));
+
+        if let Some(adopted) = context.adopt
+            && self.members.contains_key(&adopted)
+        {
+            self.seed = Some(adopted);
+            return;
+        }
+
+        // A seed is kept, because it may already have begun to create the data.
+        if let Some(seed) = self.seed
+            && self.members.contains_key(&seed)
+            && self.live_data(context, seed) != Some(Data::Foreign)
+        {
+            return;
+        }
+
+        let has_enough_hosts = context.hosts.len() > context.policy.confirmed_by() as usize;
+        let are_all_empty = context.hosts.keys().all(|id| self.live_data(context, *id) == Some(Data::Empty));
+        self.seed = if has_enough_hosts && are_all_empty {
+            let preferred = context.hosts.iter().max_by_key(|(id, host)| (host.weight, Reverse(**id)));
+            preferred.map(|(id, _)| *id)
+        } else {
+            None
+        };
     }
 
     /// The position with which a running member has responded to the current election.
     pub(super) fn response<R: Rules>(&self, context: &Context, id: MemberId) -> Option<Position> {
-        let report = self.live_report(context, id).filter(|_| context.is_live(id))?;
-        let is_response = (report.activity == Activity::Detached
-            && (report.timeline == self.timeline || !R::RESPONSE_IS_FOR_ONE_ELECTION))
-            || (report.activity == Activity::Streaming && !R::RESPONSE_NEEDS_DETACH);
-        report.position.filter(|_| is_response && self.primary().is_none())
+        if self.primary().is_some() || !context.is_live(id) {
+            return None;
+        }
+        let report = self.live_report(context, id)?;
+
+        // P3, P4: the member must have stopped receiving, and must have done so for this election.
+        let is_response = match report.activity {
+            Activity::Detached => report.timeline == self.timeline || !R::RESPONSE_IS_FOR_ONE_ELECTION,
+            Activity::Streaming => !R::RESPONSE_NEEDS_DETACH,
+            Activity::Starting
+            | Activity::Copying
+            | Activity::Connecting
+            | Activity::Promoting
+            | Activity::Primary => false,
+        };
+        if is_response { report.position } else { None }
     }
 
     /// The responses that count (P7, P12, P14).
     fn responses<R: Rules>(&self, context: &Context) -> BTreeMap<MemberId, Position> {
-        let members = self.members.keys().copied().filter(|id| self.counts::<R>(context, *id));
-        members.filter_map(|id| Some((id, self.response::<R>(context, id)?))).collect()
+        let mut responses = BTreeMap::new();
+        for &id in self.members.keys() {
+            if self.counts::<R>(context, id)
+                && let Some(position) = self.response::<R>(context, id)
+            {
+                responses.insert(id, position);
+            }
+        }
+        responses
     }
 
     fn counts<R: Rules>(&self, context: &Context, id: MemberId) -> bool {
         if self.is_read_only(id) {
+            // P14: never, unless the simulation has weakened one of the two rules.
             return !(R::READ_ONLY_NEVER_WINS && R::READ_ONLY_NEVER_COUNTS);
         }
+
         self.is_in_quorum(id)
             && (self.has_synced_copy(context, id) || !R::NEW_COPY_WAITS)
             && self.is_verified_under::<R>(context, id)
@@ -118,110 +187,160 @@ impl ReplicaSet {
         context: &Context,
         responses: &BTreeMap<MemberId, Position>,
     ) -> BTreeMap<MemberId, Position> {
+        let mut positions = responses.clone();
+
         // P13: only a response shows that a member knows of no members that the backup lacks.
-        let best = responses.values().max().filter(|_| !self.is_restored());
-        let bound = |id: MemberId| {
-            let (election, bound) = self.live_report(context, id)?.log_bound?;
+        if self.is_restored() {
+            return positions;
+        }
+        let Some(&best) = responses.values().max() else { return positions };
+
+        for &id in self.members.keys() {
+            let Some(report) = self.live_report(context, id) else { continue };
+            let Some((election, bound)) = report.log_bound else { continue };
+
             let counts = context.is_live(id)
                 && self.counts::<R>(context, id)
                 && (election == self.timeline || !R::BOUND_IS_FOR_ONE_ELECTION)
-                && (bound <= *best? || !R::BOUND_NEEDS_LONGER_LOG);
-            counts.then_some((id, bound))
-        };
-        self.members.keys().copied().filter_map(bound).chain(responses.clone()).collect()
+                && (bound <= best || !R::BOUND_NEEDS_LONGER_LOG);
+            if counts {
+                positions.entry(id).or_insert(bound);
+            }
+        }
+        positions
     }
 
     /// The response of the last primary, if it still has the copy with which it was promoted.
     fn response_of_last_primary<R: Rules>(&self, context: &Context) -> Option<(MemberId, Position)> {
-        let id = self.last_primary.filter(|id| self.is_verified_under::<R>(context, *id))?;
+        let id = self.last_primary?;
+        if !self.is_verified_under::<R>(context, id) {
+            return None;
+        }
+
+        // P7: the run is not compared, so a restarted last primary may succeed itself even with `resync_after_restart`.
         let member = self.members.get(&id)?;
         let is_intact = member.synced.is_some_and(|(copy, _)| copy == member.report.copy);
-        Some((id, self.response::<R>(context, id).filter(|_| is_intact || !R::NEW_COPY_WAITS)?))
+        if !is_intact && R::NEW_COPY_WAITS {
+            return None;
+        }
+
+        let position = self.response::<R>(context, id)?;
+        Some((id, position))
     }
 
     /// P5, P10: how many more responses the quorums need.
     fn shortfall<R: Rules>(&self, responses: &BTreeMap<MemberId, Position>) -> usize {
-        let old = Some(&self.quorum).filter(|_| R::ELECTION_NEEDS_OLD_QUORUM || self.next_quorum.is_none());
-        let new = self.next_quorum.as_ref().filter(|_| R::ELECTION_NEEDS_NEW_QUORUM);
-        let missing = |quorum: &Quorum| {
-            let counts = |id: &&MemberId| {
-                quorum.members.contains(id) || (self.is_read_only(**id) && !R::READ_ONLY_NEVER_COUNTS)
+        let missing_from = |quorum: &Quorum| {
+            let counts = |id: MemberId| {
+                quorum.members.contains(&id) || (self.is_read_only(id) && !R::READ_ONLY_NEVER_COUNTS)
             };
-            let given = responses.keys().filter(counts).count();
+            let given = responses.keys().filter(|id| counts(**id)).count();
             R::responses_needed(quorum).saturating_sub(given)
         };
-        old.into_iter().chain(new).map(missing).max().unwrap_or(0)
+
+        let Some(next_quorum) = &self.next_quorum else { return missing_from(&self.quorum) };
+
+        // During a change, the primary may have acknowledged writes under either quorum.
+        let missing_from_old = if R::ELECTION_NEEDS_OLD_QUORUM { missing_from(&self.quorum) } else { 0 };
+        let missing_from_new = if R::ELECTION_NEEDS_NEW_QUORUM { missing_from(next_quorum) } else { 0 };
+        missing_from_old.max(missing_from_new)
     }
 
     /// P6: the best member among the responses so far, if it may be promoted.
     pub(super) fn candidate<R: Rules>(&self, context: &Context, election: &Election) -> Option<Candidate> {
+        // P1: the first primary is the member that has created or adopted the data.
         if !self.is_initialized() {
             let member = self.seed?;
             let position = self.response::<R>(context, member)?;
             return Some(Candidate { member, position, is_proven: true, may_improve: false });
         }
+
+        // P13: a member that the backup lacks may have acknowledged writes.
         if self.has_unrecorded_members() && R::RESTORED_MEMBERS_MUST_BE_COMPLETE {
             return None;
         }
-        let responses = self.responses::<R>(context);
-        let last = self.response_of_last_primary::<R>(context);
+
         let is_silent = |id: MemberId| context.is_live(id) && self.response::<R>(context, id).is_none();
-        let any_silent = self.members.keys().any(|id| self.is_in_quorum(*id) && is_silent(*id));
-        let resumed = |may_improve| {
-            last.map(|(member, position)| Candidate { member, position, is_proven: true, may_improve })
-        };
+        let is_any_silent = self.members.keys().any(|id| self.is_in_quorum(*id) && is_silent(*id));
+        let is_requested_silent = election.requested.is_some_and(is_silent);
+        let is_last_primary_silent = self.last_primary.is_some_and(is_silent);
+
+        // P5: enough responses prove the best of them, and so does the response of the last primary.
+        let responses = self.responses::<R>(context);
+        let last_primary = self.response_of_last_primary::<R>(context);
         let is_proven = self.shortfall::<R>(&self.with_bounds::<R>(context, &responses)) == 0
-            || last.is_some_and(|(member, _)| responses.contains_key(&member));
-        let rank = |(id, position): &(&MemberId, &Position)| {
-            let host = context.hosts.get(id);
-            let position = match (R::HIGHEST_WINS, R::COMPARES_TIMELINES) {
-                (true, true) => **position,
-                (true, false) => Position { timeline: 0, ..**position },
-                (false, _) => Position::default(),
-            };
-            let is_last = self.last_primary == Some(**id);
-            let stays = host.is_some_and(|host| !host.is_leaving)
-                && self.members.get(id).is_some_and(|m| !m.is_retiring);
-            let weight = host.map_or(0, |host| host.weight);
-            let resumes = is_last && election.cause == ElectionCause::Restart;
-            (
-                position,
-                election.requested == Some(**id),
-                !election.unfit.contains(*id),
-                stays,
-                resumes,
-                self.has_failover_slots(**id),
-                weight,
-                !is_last,
-                Reverse(**id),
-            )
+            || last_primary.is_some_and(|(member, _)| responses.contains_key(&member));
+
+        let resume_last_primary = |may_improve: bool| {
+            let (member, position) = last_primary?;
+            Some(Candidate { member, position, is_proven: true, may_improve })
         };
-        let eligible =
-            responses.iter().filter(|(id, _)| !(self.is_read_only(**id) && R::READ_ONLY_NEVER_WINS));
-        let Some((&member, &position)) = eligible.max_by_key(rank) else {
-            return resumed(any_silent);
+
+        let may_win = |id: MemberId| !(self.is_read_only(id) && R::READ_ONLY_NEVER_WINS);
+        let best = responses
+            .iter()
+            .filter(|(id, _)| may_win(**id))
+            .max_by_key(|(id, position)| self.rank::<R>(context, election, **id, **position));
+        let Some((&member, &position)) = best else {
+            return resume_last_primary(is_any_silent);
         };
+
+        // While failover is paused, the role moves only to a member that was asked for.
         if self.is_paused && !(is_proven && election.requested == Some(member)) {
-            return resumed(election.requested.is_some_and(is_silent));
+            return resume_last_primary(is_requested_silent);
         }
+
         if !is_proven {
             // A last primary whose server was restarted has every write, but its position may not be comparable.
-            let is_tolerable =
-                self.is_asynchronous(context) && Self::is_within_max_lag(context, election, position);
-            let lossy = Candidate { member, position, is_proven, may_improve: any_silent };
-            return resumed(any_silent).or(is_tolerable.then_some(lossy));
+            if last_primary.is_some() {
+                return resume_last_primary(is_any_silent);
+            }
+            if self.is_asynchronous(context) && Self::is_within_max_lag(context, election, position) {
+                return Some(Candidate { member, position, is_proven: false, may_improve: is_any_silent });
+            }
+            return None;
         }
+
         // After a restart of the whole site, the last primary may have records that no standby has, and would need a rewind.
         let is_cold_start = context.is_level_14
             && context.hosts.get(&member).is_some_and(|host| host.placed_at > election.since);
-        let may_improve = election.requested.is_some_and(is_silent)
-            || (is_cold_start && self.last_primary.is_some_and(is_silent))
-            || match election.cause {
-                ElectionCause::Switchover => self.last_primary == Some(member) && any_silent,
-                ElectionCause::Restart => self.last_primary.is_some_and(is_silent),
-                ElectionCause::Bootstrap | ElectionCause::Failover => false,
-            };
+        let planned_election_waits = match election.cause {
+            ElectionCause::Switchover => self.last_primary == Some(member) && is_any_silent,
+            ElectionCause::Restart => is_last_primary_silent,
+            ElectionCause::Bootstrap | ElectionCause::Failover => false,
+        };
+        let may_improve =
+            is_requested_silent || (is_cold_start && is_last_primary_silent) || planned_election_waits;
         Some(Candidate { member, position, is_proven, may_improve })
+    }
+
+    fn rank<R: Rules>(
+        &self,
+        context: &Context,
+        election: &Election,
+        id: MemberId,
+        position: Position,
+    ) -> Rank {
+        let host = context.hosts.get(&id);
+        let is_last_primary = self.last_primary == Some(id);
+        let position = match (R::HIGHEST_WINS, R::COMPARES_TIMELINES) {
+            (true, true) => position,
+            (true, false) => Position { timeline: 0, ..position },
+            (false, _) => Position::default(),
+        };
+
+        Rank {
+            position,
+            is_requested: election.requested == Some(id),
+            has_no_failed_probe: !election.unfit.contains(&id),
+            stays: host.is_some_and(|host| !host.is_leaving)
+                && self.members.get(&id).is_some_and(|member| !member.is_retiring),
+            resumes: is_last_primary && election.cause == ElectionCause::Restart,
+            has_failover_slots: self.has_failover_slots(id),
+            weight: host.map_or(0, |host| host.weight),
+            is_not_last_primary: !is_last_primary,
+            lowest_id: Reverse(id),
+        }
     }
 
     /// Whether the service guarantees no durability: it is declared without confirmations, and runs without them.
@@ -235,17 +354,31 @@ impl ReplicaSet {
             .is_some_and(|last| last.offset.saturating_sub(position.offset) <= context.policy.max_lag)
     }
 
+    /// Promotes the candidate, unless the election still waits for a better one (P6).
     pub(super) fn elect<R: Rules>(&mut self, context: &Context, changes: &mut Vec<Change>) {
         let Phase::Electing(election) = &self.phase else { return };
-        let candidate = self.candidate::<R>(context, election);
-        let since = candidate.map(|_| election.decidable_since.unwrap_or(context.now).min(context.now));
-        let has_waited = since.is_some_and(|since| context.now >= since.plus(CANDIDATE_WAIT));
-        match (candidate.filter(|candidate| !candidate.may_improve || has_waited), &mut self.phase) {
-            (Some(winner), _) => {
-                changes.extend(self.promote(context, winner.member, winner.position, winner.is_proven))
-            }
-            (None, Phase::Electing(election)) => election.decidable_since = since,
-            (None, Phase::Serving(_)) => {}
+        let Some(candidate) = self.candidate::<R>(context, election) else {
+            self.set_decidable_since(None);
+            return;
+        };
+
+        // The cluster time may have been set back.
+        let since = election.decidable_since.unwrap_or(context.now).min(context.now);
+        if candidate.may_improve && context.now < since.plus(CANDIDATE_WAIT) {
+            self.set_decidable_since(Some(since));
+            return;
+        }
+
+        if let Some(promoted) =
+            self.promote(context, candidate.member, candidate.position, candidate.is_proven)
+        {
+            changes.push(promoted);
+        }
+    }
+
+    fn set_decidable_since(&mut self, since: Option<Timestamp>) {
+        if let Phase::Electing(election) = &mut self.phase {
+            election.decidable_since = since;
         }
     }
 
@@ -260,33 +393,31 @@ impl ReplicaSet {
         let Phase::Electing(Election { cause, .. }) = self.phase else { return None };
         let (generation, session) = context.hosts.get(&id)?.placement?;
         self.replace_unverified(context);
+
         let member = self.members.get_mut(&id)?;
         let run = member.report.run;
         member.synced = Some((member.report.copy, run));
         member.is_retiring = false;
         member.reinit = 0;
+
         if !self.is_initialized() {
-            // An adopted database must keep committing while its first standby is copied.
-            self.quorum = if context.adopt.is_some() && !context.adopts_restored {
-                Quorum::alone(id)
-            } else {
-                let members: BTreeSet<_> = context.hosts.keys().copied().collect();
-                let standbys = u32::try_from(members.len().saturating_sub(1)).unwrap_or(u32::MAX);
-                Quorum { members, confirmed_by: context.policy.confirmed_by().min(standbys) }
-            };
+            self.quorum = Self::first_quorum(context, id);
         }
         if context.is_level_14 && self.is_restored() {
             self.end_restore(context);
         }
+        // P10: the winner may belong only to the quorum that was being replaced.
         if !self.active_quorum().members.contains(&id) {
             self.reverse_quorum_change();
         }
+
         // Adopted data, or data that is newer than a recovered state, may be on a higher timeline.
         self.timeline = self.timeline.max(position.timeline.saturating_add(1));
         self.forks.push(Fork { timeline: self.timeline, parent: position });
         if self.forks.len() > KEPT_FORKS {
             self.forks.remove(0);
         }
+
         self.seed = None;
         self.last_primary = Some(id);
         self.phase = Phase::Serving(Primary {
@@ -305,148 +436,32 @@ impl ReplicaSet {
         Some(Change::Promoted { member: id, position, cause, may_lose_writes: !is_proven })
     }
 
+    /// The quorum with which the first primary of a set begins.
+    fn first_quorum(context: &Context, primary: MemberId) -> Quorum {
+        // An adopted database must keep committing while its first standby is copied.
+        if context.adopt.is_some() && !context.adopts_restored {
+            return Quorum::alone(primary);
+        }
+
+        let members: BTreeSet<_> = context.hosts.keys().copied().collect();
+        let standbys = u32::try_from(members.len().saturating_sub(1)).unwrap_or(u32::MAX);
+        Quorum { members, confirmed_by: context.policy.confirmed_by().min(standbys) }
+    }
+
     /// P12: the next timeline may get the number of an unrecorded one, after which a copy on that one would look verified.
     fn replace_unverified(&mut self, context: &Context) {
         for id in self.members.keys().copied().collect::<Vec<_>>() {
-            let is_verified = self.is_verified(context, id);
-            if let Some(member) =
-                self.members.get_mut(&id).filter(|m| !is_verified && !m.report.is_unverified)
+            if self.is_verified(context, id) {
+                continue;
+            }
+
+            // A runner that has marked its copy keeps that mark, and copies the data again without a request.
+            if let Some(member) = self.members.get_mut(&id)
+                && !member.report.is_unverified
             {
                 member.synced = None;
                 member.reinit = context.now.0.max(1);
             }
-        }
-    }
-
-    /// Why no member is promoted, with the responses that are missing. `None` if there is a primary.
-    #[must_use]
-    pub fn obstacle(&self, context: &Context) -> Option<String> {
-        let Phase::Electing(election) = &self.phase else { return None };
-        if !context.is_wanted {
-            return Some("the service is stopped".to_owned());
-        }
-        if !self.is_initialized() {
-            return Some(self.bootstrap_obstacle(context));
-        }
-        if let Some(candidate) = self.candidate::<Sound>(context, election) {
-            let name = context.name(candidate.member);
-            let seconds = CANDIDATE_WAIT.as_secs();
-            return Some(format!("{name} is promoted unless a better instance responds within {seconds} s"));
-        }
-        if self.has_unrecorded_members() {
-            return Some(
-                "a promotion could lose acknowledged writes: instances were added after the backup of the cluster was taken, or \
-                 a major upgrade was begun, so the current data may be elsewhere; see the runbook 'Only a stale database copy is left'"
-                    .to_owned(),
-            );
-        }
-        let responses = self.responses::<Sound>(context);
-        let silent = self.members.keys().filter(|id| self.is_in_quorum(**id) && !responses.contains_key(id));
-        let silent: Vec<_> =
-            silent.map(|id| format!("{} {}", context.name(*id), self.silence(context, *id))).collect();
-        let last = self
-            .last_primary
-            .map(|id| format!(", or the response of the last primary ({})", context.name(id)));
-        let cause = match self.shortfall::<Sound>(&responses) {
-            0 => "automatic failover is paused, so only the last primary is promoted".to_owned(),
-            _ if self.is_asynchronous(context) && !responses.is_empty() && !self.is_paused => {
-                "every instance that has responded is more than max_lag behind the last primary".to_owned()
-            }
-            missing => format!(
-                "a promotion could lose acknowledged writes: it needs {missing} more {}{}",
-                if missing == 1 { "response" } else { "responses" },
-                last.unwrap_or_default()
-            ),
-        };
-        Some(if silent.is_empty() { cause } else { format!("{cause}. Missing: {}", silent.join("; ")) })
-    }
-
-    fn bootstrap_obstacle(&self, context: &Context) -> String {
-        let data = |id: &MemberId| self.live_report(context, *id).map(|report| report.data);
-        if let Some(seed) = self.seed {
-            let verb = if context.adopt.is_some() { "adopt" } else { "create" };
-            let problem = self.live_report(context, seed).and_then(|report| report.problem.as_ref());
-            let problem = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
-            return format!("waiting for {} to {verb} the data{problem}", context.name(seed));
-        }
-        let foreign = context.hosts.iter().filter(|(id, _)| data(id) == Some(Data::Foreign));
-        match foreign.map(|(_, host)| host.name.as_str()).collect::<Vec<_>>().as_slice() {
-            [] => {}
-            [host] => {
-                return format!(
-                    "the data directory on {host} is not empty; add adopt = \"{host}\" to start from that data, or move it away"
-                );
-            }
-            hosts => {
-                let remedy = match self.former_primary(context).and_then(|id| context.hosts.get(&id)) {
-                    Some(host) => {
-                        format!("add adopt = \"{0}\", because {0} was the last primary among them", host.name)
-                    }
-                    None => "set adopt to the node that was the last primary".to_owned(),
-                };
-                return format!(
-                    "the data directories on {} are not empty; {remedy}, or move them away",
-                    hosts.join(", ")
-                );
-            }
-        }
-        match context.hosts.keys().find(|id| data(id) != Some(Data::Empty)) {
-            Some(id) => {
-                format!("waiting for {} to report that its data directory is empty", context.name(*id))
-            }
-            None => format!(
-                "{} instances must be placed before the data is created",
-                context.policy.confirmed_by() + 1
-            ),
-        }
-    }
-
-    /// Whether no data can be created until an operator adopts or removes the data that a host has found.
-    #[must_use]
-    pub fn awaits_adoption(&self, context: &Context) -> bool {
-        let data: Vec<_> =
-            context.hosts.keys().map(|id| self.live_report(context, *id).map(|it| it.data)).collect();
-        let have_all_reported = data.iter().all(|data| data.is_some_and(|data| data != Data::Unknown));
-        !self.is_initialized()
-            && self.seed.is_none()
-            && have_all_reported
-            && data.contains(&Some(Data::Foreign))
-    }
-
-    /// The member whose foreign data was the primary of the latest timeline that any of them knows.
-    fn former_primary(&self, context: &Context) -> Option<MemberId> {
-        if !self.awaits_adoption(context) {
-            return None;
-        }
-        let roles =
-            context.hosts.keys().filter_map(|id| Some((*id, self.live_report(context, *id)?.former_role?)));
-        let (id, latest) = roles.max_by_key(|(_, role)| (role.timeline, role.was_primary))?;
-        latest.was_primary.then_some(id)
-    }
-
-    /// Why a member's response is missing or does not count.
-    fn silence(&self, context: &Context, id: MemberId) -> String {
-        let host = context.hosts.get(&id);
-        let report = self.live_report(context, id).filter(|_| context.is_live(id));
-        match report {
-            _ if host.is_some_and(|host| host.is_removed) => "has left the cluster".to_owned(),
-            _ if host.is_some_and(|host| host.lost_since.is_some()) => "is lost".to_owned(),
-            None => host.map_or_else(|| "is not running".to_owned(), Host::why_not_running),
-            Some(report) => match (report.data, &report.problem) {
-                (Data::Empty, _) => "has no data".to_owned(),
-                (Data::Partial, _) => "has an unfinished copy of the data".to_owned(),
-                (Data::Foreign, _) => "has data of another service".to_owned(),
-                _ if !self.is_verified(context, id) => "has a position that is not on the recorded history".to_owned(),
-                _ if self.response::<Sound>(context, id).is_some() && self.is_restored() => {
-                    "has responded, but has not caught up with a primary that the backup records".to_owned()
-                }
-                _ if self.response::<Sound>(context, id).is_some() => {
-                    "has responded, but has not caught up with a primary since its data was restored, replaced or reloaded".to_owned()
-                }
-                (_, Some(problem)) => format!("cannot respond: {problem}"),
-                _ if report.log_bound.is_some() => "is still replaying its log".to_owned(),
-                (Data::Present | Data::Unknown, None) => "has not responded yet".to_owned(),
-            },
         }
     }
 }

@@ -41,12 +41,14 @@ pub struct Fork {
 /// Whether a log that ends at `position` is a prefix of the log of `timeline`. `forks` is in ascending order.
 #[must_use]
 pub fn is_prefix(position: Position, timeline: u64, forks: &[Fork]) -> bool {
+    // Walks back through the ancestors of `timeline`. `end` is the last position of each that `timeline` has inherited.
     let mut end = Position { timeline, offset: u64::MAX };
     for fork in forks.iter().rev() {
         if fork.timeline == end.timeline && end.timeline != position.timeline {
             end = fork.parent;
         }
     }
+
     position.timeline == end.timeline && position.offset <= end.offset
 }
 

@@ -60,44 +60,68 @@ impl ReplicaSet {
 
     /// Takes the steps that wait for standbys to reach the barrier.
     pub(super) fn pass_barrier<R: Rules>(&mut self, context: &Context, changes: &mut Vec<Change>) {
-        let barrier = self.barrier();
-        let has_reached = |id: MemberId| {
-            barrier
-                .zip(self.members.get(&id))
-                .is_some_and(|(barrier, member)| member.report.has_reached(barrier))
-        };
+        let is_reported = self.barrier().is_some();
         let quorum = self.active_quorum();
-        let is_confirmed = barrier.is_some() && quorum.count(has_reached) >= quorum.confirmed_by;
-        let switchover = self.primary().and_then(|primary| primary.switchover);
-        let is_target_ready = switchover.is_some_and(|(to, since)| {
-            let awaits_slots = !self.has_failover_slots(to) && context.now < since.plus(slots::SYNC_TIME);
-            has_reached(to) && context.is_live(to) && !awaits_slots
-        });
-        if (is_confirmed || (barrier.is_some() && !R::CHANGE_NEEDS_BARRIER))
-            && let Some(next) = self.next_quorum.take()
-        {
-            changes.extend((next != self.quorum).then_some(Change::QuorumChanged));
+        let is_confirmed =
+            is_reported && quorum.count(|id| self.has_reached_barrier(id)) >= quorum.confirmed_by;
+
+        // P10: the new quorum now has every write that the old one has acknowledged.
+        let may_drop_old_quorum = is_confirmed || (is_reported && !R::CHANGE_NEEDS_BARRIER);
+        if may_drop_old_quorum && let Some(next) = self.next_quorum.take() {
+            if next != self.quorum {
+                changes.push(Change::QuorumChanged);
+            }
             self.quorum = next;
         }
-        let Some(primary) = self.primary_mut() else { return };
-        if !primary.is_open && (is_confirmed || (barrier.is_some() && !R::OPEN_NEEDS_BARRIER)) {
+
+        // P9: a second failover can no longer discard the records that the primary has inherited.
+        let may_open = is_confirmed || (is_reported && !R::OPEN_NEEDS_BARRIER);
+        if may_open
+            && let Some(primary) = self.primary_mut()
+            && !primary.is_open
+        {
             primary.is_open = true;
             changes.push(Change::Opened(primary.member));
         }
-        let Some((to, since)) = switchover.filter(|_| !primary.is_stopping) else { return };
+
+        self.advance_switchover(context, changes);
+    }
+
+    /// Whether a standby has reached the current barrier.
+    fn has_reached_barrier(&self, id: MemberId) -> bool {
+        let Some(barrier) = self.barrier() else { return false };
+        self.members.get(&id).is_some_and(|member| member.report.has_reached(barrier))
+    }
+
+    /// Stops the primary once the target of its switchover has caught up, or abandons the switchover.
+    fn advance_switchover(&mut self, context: &Context, changes: &mut Vec<Change>) {
+        let Some((target, since)) = self.primary().and_then(|primary| primary.switchover) else { return };
+
+        // P16: a failover slot that the target lacks would be lost.
+        let awaits_slots = !self.has_failover_slots(target) && context.now < since.plus(slots::SYNC_TIME);
+        let is_target_ready = self.has_reached_barrier(target) && context.is_live(target) && !awaits_slots;
+
+        let Some(primary) = self.primary_mut() else { return };
+        if primary.is_stopping {
+            return;
+        }
+
         if is_target_ready {
             primary.is_stopping = true;
             changes.push(Change::StopPrimary(primary.member));
-        } else if !context.is_live(to) || context.now >= since.plus(SWITCHOVER_TIME) {
+        } else if !context.is_live(target) || context.now >= since.plus(SWITCHOVER_TIME) {
             primary.switchover = None;
-            changes.push(Change::SwitchoverAbandoned(to));
+            changes.push(Change::SwitchoverAbandoned(target));
         }
     }
 
     /// Whether a standby replicates, or is expected to reconnect in a moment.
     fn is_available(&self, context: &Context, id: MemberId) -> bool {
-        let (Some(primary), Some(member)) = (self.primary(), self.members.get(&id)) else { return false };
-        let is_recent = |since| context.now < primary.since.max(since).plus(RECONNECT_TIME);
+        let Some(primary) = self.primary() else { return false };
+        let Some(member) = self.members.get(&id) else { return false };
+
+        // A new primary gives every standby the full time to connect.
+        let is_recent = |down_since| context.now < primary.since.max(down_since).plus(RECONNECT_TIME);
         id != primary.member && context.is_live(id) && member.down_since.is_none_or(is_recent)
     }
 
@@ -121,58 +145,78 @@ impl ReplicaSet {
     fn desired_quorum(&self, context: &Context, primary: MemberId) -> Quorum {
         let policy = context.policy;
         let current = &self.quorum;
-        let belongs = |id: MemberId| current.members.contains(&id) || self.is_in_sync(context, id);
-        let staying = self.members.iter().filter(|(id, member)| !member.is_retiring && belongs(**id));
-        let mut members: BTreeSet<MemberId> = staying.map(|(id, _)| *id).chain([primary]).collect();
+
         let raised =
             if self.keeps_raised_confirmations(context) { self.active_quorum().confirmed_by } else { 0 };
-        let kept = current.confirmed_by.max(raised).min(policy.confirmed_by());
-        // A retiring member stays until its replacement is in sync, if it works or the quorum would be too small.
-        for id in &current.members {
-            let is_useful = members.len() < policy.count as usize && self.is_streaming(context, *id);
-            if is_useful || members.len() <= kept as usize {
+        let kept_confirmations = current.confirmed_by.max(raised).min(policy.confirmed_by());
+
+        // P7: a member joins only once it is in sync.
+        let mut members = BTreeSet::from([primary]);
+        for (id, member) in &self.members {
+            if !member.is_retiring && (current.members.contains(id) || self.is_in_sync(context, *id)) {
                 members.insert(*id);
             }
         }
-        let mut desired = Quorum { members, confirmed_by: 0 };
+
+        // A retiring member stays until its replacement is in sync, if it works or the quorum would be too small.
+        for id in &current.members {
+            let is_useful = members.len() < policy.count as usize && self.is_streaming(context, *id);
+            if is_useful || members.len() <= kept_confirmations as usize {
+                members.insert(*id);
+            }
+        }
+
         // More confirmations are required only once the standbys for them replicate; otherwise commits would wait.
+        let mut desired = Quorum { members, confirmed_by: 0 };
         let ready = desired.count(|id| self.is_streaming(context, id) && self.is_in_sync(context, id));
         let standbys = desired.count(|id| id != primary);
-        desired.confirmed_by = kept.min(standbys).max(ready.min(policy.confirmed_by()));
-        let is_silent = self.lowers_on_response(context) && self.barrier().is_none();
-        if policy.when_alone == WhenAlone::GoOn && !is_silent {
-            desired.confirmed_by =
-                desired.confirmed_by.min(desired.count(|id| self.is_available(context, id)));
+        desired.confirmed_by = kept_confirmations.min(standbys).max(ready.min(policy.confirmed_by()));
+
+        let awaits_primary = self.lowers_on_response(context) && self.barrier().is_none();
+        if policy.when_alone == WhenAlone::GoOn && !awaits_primary {
+            let available = desired.count(|id| self.is_available(context, id));
+            desired.confirmed_by = desired.confirmed_by.min(available);
         }
         desired
     }
 
     /// P10: begins a change of the quorum, or reverses or widens one that cannot finish.
     pub(super) fn plan_quorum(&mut self, context: &Context) {
-        let is_steady = |primary: &&super::Primary| !primary.is_stopping && context.is_wanted;
-        let Some(primary) = self.primary().filter(is_steady).map(|primary| primary.member) else { return };
+        let primary = match self.primary() {
+            Some(primary) if !primary.is_stopping && context.is_wanted => primary.member,
+            _ => return,
+        };
+
         let desired = self.desired_quorum(context, primary);
         let can_confirm = |quorum: &Quorum| {
             quorum.members.contains(&primary)
                 && quorum.count(|id| self.is_available(context, id)) >= quorum.confirmed_by
         };
-        let may_reverse =
-            self.quorum.confirmed_by >= desired.confirmed_by || !self.keeps_raised_confirmations(context);
-        match &self.next_quorum {
-            None if desired != self.quorum && can_confirm(&desired) => {
+
+        let Some(next) = &self.next_quorum else {
+            if desired != self.quorum && can_confirm(&desired) {
                 self.next_quorum = Some(desired);
                 self.renew_barrier();
             }
-            Some(next)
-                if !can_confirm(next) && can_confirm(&self.quorum) && *next != desired && may_reverse =>
-            {
-                self.reverse_quorum_change();
-            }
-            Some(next) if !can_confirm(next) && can_confirm(&next.widened(&desired)) => {
-                self.next_quorum = Some(next.widened(&desired));
-                self.renew_barrier();
-            }
-            Some(_) | None => {}
+            return;
+        };
+
+        // A change that can finish does so before another one begins.
+        if can_confirm(next) {
+            return;
+        }
+
+        let may_reverse =
+            self.quorum.confirmed_by >= desired.confirmed_by || !self.keeps_raised_confirmations(context);
+        if can_confirm(&self.quorum) && *next != desired && may_reverse {
+            self.reverse_quorum_change();
+            return;
+        }
+
+        let widened = next.widened(&desired);
+        if can_confirm(&widened) {
+            self.next_quorum = Some(widened);
+            self.renew_barrier();
         }
     }
 }

@@ -20,7 +20,9 @@ impl ReplicaSet {
     /// P13: a host runs an instance that the restored set does not have, so no recorded copy proves anything.
     pub fn note_unrecorded_instance(&mut self) {
         if self.is_restored() {
-            self.members.values_mut().for_each(|member| member.synced = None);
+            for member in self.members.values_mut() {
+                member.synced = None;
+            }
         }
     }
 
@@ -30,10 +32,11 @@ impl ReplicaSet {
         let known = self.members.values().map(|member| member.report.next_member).max().unwrap_or(0);
         // P11: the numbers of unrecorded members are not used again. No set reaches the limit, which keeps the counter from overflowing.
         self.next_member = self.next_member.max(known.min(u64::from(u32::MAX)));
+
         let standbys = u32::try_from(self.quorum.members.len().saturating_sub(1)).unwrap_or(u32::MAX);
         let declared =
             Quorum { confirmed_by: context.policy.confirmed_by().min(standbys), ..self.quorum.clone() };
-        self.next_quorum = Some(declared).filter(|declared| *declared != self.quorum);
+        self.next_quorum = if declared == self.quorum { None } else { Some(declared) };
     }
 
     /// After a disaster recovery, the recorded primary and quorum may be out of date: every member must respond, except the
@@ -41,7 +44,9 @@ impl ReplicaSet {
     pub fn distrust(&mut self, now: Timestamp) {
         self.phase = Phase::Electing(Election::new(ElectionCause::Restart, now));
         self.distrust_upgrade(now);
+
         if self.is_initialized() {
+            // P5: without confirmations, an election needs the response of every member of the quorum.
             let members = self.members.keys().copied().filter(|id| !self.is_read_only(*id));
             self.quorum = Quorum { members: members.collect(), confirmed_by: 0 };
             self.next_quorum = None;
@@ -49,24 +54,29 @@ impl ReplicaSet {
             self.timeline = self.timeline.saturating_add(1);
         } else {
             self.seed = None;
-            self.members.values_mut().for_each(|member| member.report = Report::default());
+            for member in self.members.values_mut() {
+                member.report = Report::default();
+            }
         }
     }
 
     /// P1: whether a set without a recorded promotion really had none. If a member turns out to have data of the set, the set
     /// counts as initialized, and an operator must choose the primary.
     pub(super) fn rule_out_earlier_bootstrap(&mut self, context: &Context) -> bool {
-        let data = |id| self.live_report(context, id).map_or(Data::Unknown, |report| report.data);
-        let found: Vec<Data> = context.hosts.keys().copied().map(data).collect();
+        let found: Vec<Data> =
+            context.hosts.keys().map(|id| self.live_data(context, *id).unwrap_or(Data::Unknown)).collect();
+
         let Phase::Electing(election) = &mut self.phase else { return false };
         if election.cause == ElectionCause::Bootstrap {
             return true;
         }
+
         if found.iter().any(|data| matches!(data, Data::Present | Data::Partial)) {
             self.forks.push(Fork { timeline: self.timeline, parent: Position::default() });
             self.distrust(context.now);
             return false;
         }
+
         let is_new = found.len() > context.policy.confirmed_by() as usize && !found.contains(&Data::Unknown);
         if is_new {
             election.cause = ElectionCause::Bootstrap;
@@ -81,6 +91,8 @@ impl ReplicaSet {
         if self.last_primary.is_some() {
             return;
         }
+
+        // A response is valid only for the present timeline number, so all are read before it rises.
         let responses: Vec<_> = self.members.keys().map(|id| self.response::<Sound>(context, *id)).collect();
         for (member, response) in self.members.values_mut().zip(responses) {
             match response {

@@ -141,32 +141,63 @@ impl Activity {
     }
 }
 
+/// Shortens a text to [`MAX_TEXT_BYTES`], at the boundary of a character.
+fn truncate_text(text: &mut String) {
+    let limit = MAX_TEXT_BYTES.min(text.len());
+    let end = (0..=limit).rfind(|end| text.is_char_boundary(*end));
+    text.truncate(end.unwrap_or(0));
+}
+
 impl Report {
     /// Shortens texts and lists to their limits.
     pub fn truncate(&mut self) {
+        self.truncate_lists();
+        self.truncate_texts();
+    }
+
+    fn truncate_lists(&mut self) {
         self.pending_restart.truncate(MAX_PENDING_RESTART);
-        self.slots.iter_mut().for_each(SlotReport::truncate);
-        let texts = self.message.iter_mut().chain(&mut self.problem).chain(&mut self.pending_restart);
-        let texts = texts.chain(self.archive.iter_mut().flat_map(|it| {
-            it.lineage
-                .iter_mut()
-                .chain(&mut it.backup_start)
-                .chain(&mut it.until_segment)
-                .chain(it.gap.as_mut().map(|gap| &mut gap.segment))
-        }));
-        for text in texts.chain(self.upgrade.as_mut().map(|upgrade| &mut upgrade.text)) {
-            let end = (0..=MAX_TEXT_BYTES.min(text.len())).rfind(|end| text.is_char_boundary(*end));
-            text.truncate(end.unwrap_or(0));
+        if let Some(slots) = &mut self.slots {
+            slots.truncate();
         }
-        while let Some(standbys) = self.standbys.as_mut().filter(|all| all.len() > MAX_MEMBERS) {
-            standbys.pop_last();
-        }
-        if let Some(roles) = &mut self.declared_roles {
-            let short = std::mem::take(roles).into_iter().filter(|name| name.len() <= MAX_TEXT_BYTES);
-            roles.extend(short.take(MAX_DECLARED_ROLES));
+
+        if let Some(standbys) = &mut self.standbys {
+            while standbys.len() > MAX_MEMBERS {
+                standbys.pop_last();
+            }
         }
         while self.time_lags.len() > MAX_MEMBERS {
             self.time_lags.pop_last();
+        }
+
+        if let Some(roles) = &mut self.declared_roles {
+            roles.retain(|name| name.len() <= MAX_TEXT_BYTES);
+            while roles.len() > MAX_DECLARED_ROLES {
+                roles.pop_last();
+            }
+        }
+    }
+
+    fn truncate_texts(&mut self) {
+        for text in [&mut self.message, &mut self.problem].into_iter().flatten() {
+            truncate_text(text);
+        }
+        for parameter in &mut self.pending_restart {
+            truncate_text(parameter);
+        }
+
+        if let Some(archive) = &mut self.archive {
+            let texts = [&mut archive.lineage, &mut archive.backup_start, &mut archive.until_segment];
+            for text in texts.into_iter().flatten() {
+                truncate_text(text);
+            }
+            if let Some(gap) = &mut archive.gap {
+                truncate_text(&mut gap.segment);
+            }
+        }
+
+        if let Some(upgrade) = &mut self.upgrade {
+            truncate_text(&mut upgrade.text);
         }
     }
 
@@ -188,23 +219,35 @@ impl Report {
     /// Whether a decision may depend on the difference from `old`. Other differences are recorded at intervals.
     #[must_use]
     pub fn is_urgent(&self, old: &Self, barrier: Option<Position>) -> bool {
-        let summary = |report: &Self| {
-            let connected = report.standbys.as_ref().map(|all| all.keys().copied().collect::<Vec<_>>());
-            let response = report.position.filter(|_| report.activity == Activity::Detached);
-            (
-                (report.run, report.copy, report.data, report.activity, report.timeline, report.barrier),
-                (report.is_source, report.reinit, report.problem.is_some(), connected, response),
-                (report.is_unverified, response.map(|_| report.next_member)),
-                barrier.is_some_and(|barrier| report.has_reached(barrier)),
-            )
+        // A position changes with every write, so it is urgent only as a response, or when it reaches the barrier.
+        let response = |report: &Self| match report.position {
+            Some(position) if report.activity == Activity::Detached => Some((position, report.next_member)),
+            _ => None,
         };
-        summary(self) != summary(old)
+        let has_reached_barrier = |report: &Self| barrier.is_some_and(|barrier| report.has_reached(barrier));
+        let connected_standbys =
+            |report: &Self| report.standbys.as_ref().map(|lags| lags.keys().copied().collect::<Vec<_>>());
+
+        self.run != old.run
+            || self.copy != old.copy
+            || self.data != old.data
+            || self.activity != old.activity
+            || self.timeline != old.timeline
+            || self.barrier != old.barrier
+            || self.is_source != old.is_source
+            || self.reinit != old.reinit
+            || self.is_unverified != old.is_unverified
+            || self.problem.is_some() != old.problem.is_some()
+            || response(self) != response(old)
+            || has_reached_barrier(self) != has_reached_barrier(old)
+            || connected_standbys(self) != connected_standbys(old)
             || self.pending_restart != old.pending_restart
             || self.log_bound != old.log_bound
             || self.upgrade != old.upgrade
             || self.slots != old.slots
             || self.declared_roles != old.declared_roles
-            || self.archive.as_ref().map(|it| &it.gap) != old.archive.as_ref().map(|it| &it.gap)
+            || self.archive.as_ref().map(|archive| &archive.gap)
+                != old.archive.as_ref().map(|archive| &archive.gap)
             || !self.time_lags.keys().eq(old.time_lags.keys())
     }
 
@@ -228,23 +271,27 @@ impl ReplicaSet {
     /// Records the report of a member's placement. Call [`Self::advance`] afterwards.
     pub fn record(&mut self, context: &Context, id: MemberId, generation: Generation, mut report: Report) {
         let Some(member) = self.members.get_mut(&id) else { return };
+
         report.truncate();
         if !context.is_level_14 {
             report.remove_level_14_fields();
         }
         if !context.is_level_15 {
             report.remove_level_15_times();
+            report.disk_mark = None;
         }
-        report.disk_mark =
-            DiskMark::later(member.report.disk_mark, report.disk_mark.filter(|_| context.is_level_15));
+        report.disk_mark = DiskMark::later(member.report.disk_mark, report.disk_mark);
+
         let is_new_copy = member.report.copy != report.copy
             || (context.resync_after_restart && member.report.run != report.run);
+
         if report.reinit == member.reinit {
             member.reinit = 0;
         }
         member.report = report;
         member.generation = generation;
         member.reported = context.now;
+
         if is_new_copy && member.read_only.is_none() {
             // P7: the previous copy may have confirmed anything up to the primary's position of this moment.
             self.renew_barrier();
@@ -262,17 +309,19 @@ impl ReplicaSet {
     pub fn primary_report(&self) -> Option<&Report> {
         let primary = self.primary()?;
         let report = &self.members.get(&primary.member)?.report;
-        (report.run == primary.run
+
+        let is_promoted = report.run == primary.run
             && report.activity == Activity::Primary
-            && report.timeline == self.timeline)
-            .then_some(report)
+            && report.timeline == self.timeline;
+        is_promoted.then_some(report)
     }
 
     /// The position of the current barrier, once the primary has reported it.
     #[must_use]
     pub fn barrier(&self) -> Option<Position> {
         let (number, position) = self.primary_report()?.barrier?;
-        (number == self.primary()?.barrier && position.timeline == self.timeline).then_some(position)
+        let is_current = number == self.primary()?.barrier && position.timeline == self.timeline;
+        is_current.then_some(position)
     }
 
     /// Whether a member's data contains every write that it has ever confirmed, so that it counts in elections (P7).
@@ -288,21 +337,34 @@ impl ReplicaSet {
     }
 
     pub(super) fn is_verified_under<R: Rules>(&self, context: &Context, id: MemberId) -> bool {
-        let Some(member) = self.members.get(&id).filter(|_| context.is_level_14) else { return true };
+        if !context.is_level_14 {
+            return true;
+        }
+        let Some(member) = self.members.get(&id) else { return true };
+
+        if member.report.is_unverified && R::UNVERIFIED_COPY_WAITS {
+            return false;
+        }
+
         // A restored set does not know the timelines that began after the backup.
-        let latest = self.forks.last().filter(|_| !self.is_restored() && R::TIMELINE_MUST_BE_RECORDED);
-        let is_unrecorded =
-            latest.zip(member.report.position).is_some_and(|(fork, at)| at.timeline > fork.timeline);
-        !(is_unrecorded || (member.report.is_unverified && R::UNVERIFIED_COPY_WAITS))
+        if self.is_restored() || !R::TIMELINE_MUST_BE_RECORDED {
+            return true;
+        }
+        match (member.report.position, self.forks.last()) {
+            (Some(position), Some(latest)) => position.timeline <= latest.timeline,
+            _ => true,
+        }
     }
 
     pub(super) fn has_synced_copy(&self, context: &Context, id: MemberId) -> bool {
-        self.members.get(&id).is_some_and(|member| {
-            member.report.data == Data::Present
-                && member.synced.is_some_and(|(copy, run)| {
-                    copy == member.report.copy && (!context.resync_after_restart || run == member.report.run)
-                })
-        })
+        let Some(member) = self.members.get(&id) else { return false };
+        let Some((synced_copy, synced_run)) = member.synced else { return false };
+
+        // P7: with `resync_after_restart`, every run is a new copy.
+        let report = &member.report;
+        report.data == Data::Present
+            && report.copy == synced_copy
+            && (!context.resync_after_restart || report.run == synced_run)
     }
 
     /// The report of a member's current placement, if its host has a session.
@@ -311,6 +373,11 @@ impl ReplicaSet {
         let member = self.members.get(&id)?;
         let (generation, _) = context.hosts.get(&id)?.placement?;
         (member.generation == generation).then_some(&member.report)
+    }
+
+    /// The contents of a member's data directory, according to [`Self::live_report`].
+    pub(super) fn live_data(&self, context: &Context, id: MemberId) -> Option<Data> {
+        self.live_report(context, id).map(|report| report.data)
     }
 
     /// Whether a member replicates from the current primary, according to both of them.
@@ -327,25 +394,38 @@ impl ReplicaSet {
     /// How far a streaming standby is behind the primary, in units of the offset.
     #[must_use]
     pub fn lag(&self, context: &Context, id: MemberId) -> Option<u64> {
-        let primary = self.primary_report().filter(|_| self.is_streaming(context, id))?;
-        match &primary.standbys {
-            Some(standbys) => standbys.get(&id).copied(),
-            None => {
-                Some(primary.position?.offset.saturating_sub(self.members.get(&id)?.report.position?.offset))
-            }
+        if !self.is_streaming(context, id) {
+            return None;
         }
+
+        let primary = self.primary_report()?;
+        if let Some(lags) = &primary.standbys {
+            return lags.get(&id).copied();
+        }
+
+        let standby = &self.members.get(&id)?.report;
+        Some(primary.position?.offset.saturating_sub(standby.position?.offset))
     }
 
     /// Updates which standbys are down, and which are in sync.
     pub(super) fn note_standbys<R: Rules>(&mut self, context: &Context) {
         let barrier = self.barrier();
         let mut has_lost_one = false;
+
         for id in self.members.keys().copied().collect::<Vec<_>>() {
             let is_up = self.is_primary(id) || self.is_streaming(context, id);
             let confirms = self.is_in_quorum(id);
             let Some(member) = self.members.get_mut(&id) else { continue };
-            has_lost_one |= confirms && !is_up && member.down_since.is_none();
-            member.down_since = if is_up { None } else { member.down_since.or(Some(context.now)) };
+
+            if is_up {
+                member.down_since = None;
+            } else if member.down_since.is_none() {
+                member.down_since = Some(context.now);
+                if confirms {
+                    has_lost_one = true;
+                }
+            }
+
             let has_caught_up = if R::SYNC_NEEDS_BARRIER {
                 barrier.is_some_and(|barrier| member.report.has_reached(barrier))
             } else {
@@ -356,6 +436,8 @@ impl ReplicaSet {
                 member.synced = Some((member.report.copy, member.report.run));
             }
         }
+
+        // P10: by reporting the new barrier, the primary shows that it has not failed together with the standby.
         if has_lost_one && self.lowers_on_response(context) {
             self.renew_barrier();
         }

@@ -135,6 +135,7 @@ impl ReplicaSet {
     #[must_use]
     pub fn directive(&self, revision: Revision, id: MemberId, adopts: bool) -> Option<Directive> {
         let member = self.members.get(&id)?;
+
         let order = match &self.phase {
             Phase::Electing(_) if self.is_initialized() => Order::Respond,
             Phase::Electing(_) if self.seed == Some(id) => Order::Seed { adopt: adopts },
@@ -151,11 +152,18 @@ impl ReplicaSet {
                 barrier: self.barrier(),
             },
         };
+
+        // P3: only the run that has won the election may promote, even if a later one has reported.
+        let run = match self.primary() {
+            Some(primary) if primary.member == id => primary.run,
+            _ => member.report.run,
+        };
+
         Some(Directive {
             revision,
             set: self.id.clone(),
             member: id,
-            run: self.primary().filter(|p| p.member == id).map_or(member.report.run, |primary| primary.run),
+            run,
             timeline: self.timeline,
             order,
             quorum: self.active_quorum().clone(),

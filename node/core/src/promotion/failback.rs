@@ -41,8 +41,10 @@ impl FailbackRecord {
     /// next, whether its switchover failed or its primary failed afterwards.
     #[must_use]
     pub fn due(&self, since: Timestamp) -> Timestamp {
-        let backoff = |count| Backoff::new(STABLE_TIME, MAX_BACKOFF).doubled(count);
         let stable = since.plus(STABLE_TIME);
-        self.attempt.map_or(stable, |attempt| attempt.at.plus(backoff(attempt.count)).max(stable))
+        let Some(attempt) = self.attempt else { return stable };
+
+        let backoff = Backoff::new(STABLE_TIME, MAX_BACKOFF).doubled(attempt.count);
+        attempt.at.plus(backoff).max(stable)
     }
 }

@@ -10,7 +10,7 @@ use super::history::is_abandoned;
 use super::notes::Copied;
 use super::rules::{Rules, Sound};
 use super::slots::SlotReport;
-use super::{Activity, Data, Directive, MemberId, Order, Position, Quorum, Report, is_prefix};
+use super::{Activity, Data, Directive, Fork, MemberId, Order, Position, Quorum, Report, is_prefix};
 
 /// An operation on the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,6 +117,7 @@ impl<R: Rules> Instance<R> {
         if directive.revision < self.directive.revision && R::DROPS_OLD_DIRECTIVES {
             return;
         }
+
         let checks_run = match directive.order {
             Order::Lead { .. } => R::RESPONSE_IS_FOR_ONE_RUN,
             Order::Wait | Order::Seed { .. } | Order::Respond | Order::Follow { .. } => {
@@ -127,36 +128,27 @@ impl<R: Rules> Instance<R> {
             directive.order = Order::Wait;
             directive.upgrade = None;
         }
+
         self.directive = directive;
     }
 
     /// The next step, if there is one.
     #[must_use]
     pub fn next(&self) -> Option<Step> {
+        if let Some(timeline) = self.leads {
+            return self.next_as_primary(timeline);
+        }
+
         let directive = &self.directive;
         let report = &self.report;
-        if let Some(timeline) = self.leads {
-            return match directive.order {
-                Order::Lead { .. } if directive.timeline != timeline => Some(Step::Exit),
-                Order::Lead { .. } if report.activity != Activity::Primary => Some(Step::Promote),
-                Order::Lead { .. } if self.is_upgrading => None,
-                Order::Lead { .. }
-                    if directive.upgrade.as_ref().is_some_and(|order| order.task.stops_server()) =>
-                {
-                    Some(Step::Upgrade)
-                }
-                Order::Lead { barrier, .. } => {
-                    let is_done = report.barrier.is_some_and(|(number, _)| number == barrier);
-                    (!is_done || self.quorum.as_ref() != Some(&directive.quorum)).then_some(Step::Barrier)
-                }
-                Order::Wait | Order::Seed { .. } | Order::Respond | Order::Follow { .. } => Some(Step::Exit),
-            };
-        }
         let has_responded = report.activity == Activity::Detached && report.timeline == directive.timeline;
+
         match (&directive.order, report.data) {
-            (Order::Follow { forks, is_source, .. }, _) => self
-                .next_as_standby(forks)
-                .filter(|step| *is_source || ![Step::Copy, Step::Rewind].contains(step)),
+            (Order::Follow { forks, is_source, .. }, _) => {
+                let step = self.next_as_standby(forks)?;
+                let needs_source = matches!(step, Step::Copy | Step::Rewind);
+                if needs_source && !is_source { None } else { Some(step) }
+            }
             (Order::Seed { adopt: false }, Data::Empty | Data::Partial) => Some(Step::Create),
             (Order::Seed { adopt: true }, Data::Foreign) => Some(Step::Adopt),
             (_, Data::Unknown | Data::Empty | Data::Partial | Data::Foreign) => None,
@@ -169,35 +161,78 @@ impl<R: Rules> Instance<R> {
         }
     }
 
-    fn next_as_standby(&self, forks: &[super::Fork]) -> Option<Step> {
+    /// The next step of a run that has attempted the promotion for `timeline`.
+    fn next_as_primary(&self, timeline: u64) -> Option<Step> {
+        let directive = &self.directive;
+
+        // P1: a primary takes no other role within its run.
+        let Order::Lead { barrier, .. } = directive.order else { return Some(Step::Exit) };
+        if directive.timeline != timeline {
+            return Some(Step::Exit);
+        }
+
+        if self.report.activity != Activity::Primary {
+            return Some(Step::Promote);
+        }
+
+        // P15: the server stays stopped for the rest of the run.
+        if self.is_upgrading {
+            return None;
+        }
+        if directive.upgrade.as_ref().is_some_and(|order| order.task.stops_server()) {
+            return Some(Step::Upgrade);
+        }
+
+        let has_reported_barrier = self.report.barrier.is_some_and(|(number, _)| number == barrier);
+        let has_applied_quorum = self.quorum.as_ref() == Some(&directive.quorum);
+        if has_reported_barrier && has_applied_quorum { None } else { Some(Step::Barrier) }
+    }
+
+    fn next_as_standby(&self, forks: &[Fork]) -> Option<Step> {
         let directive = &self.directive;
         let report = &self.report;
-        let follows = report.timeline == directive.timeline
-            && matches!(report.activity, Activity::Connecting | Activity::Streaming);
-        if self.needs_copy
-            || report.is_unverified
-            || (directive.reinit != 0 && directive.reinit != report.reinit)
-        {
+
+        let is_copy_requested = directive.reinit != 0 && directive.reinit != report.reinit;
+        if self.needs_copy || report.is_unverified || is_copy_requested {
             return Some(Step::Copy);
         }
+
+        let follows = report.timeline == directive.timeline
+            && matches!(report.activity, Activity::Connecting | Activity::Streaming);
         match report.data {
             Data::Unknown | Data::Foreign => None,
             Data::Present | Data::Partial if follows => None,
             Data::Partial if self.copied_from == Some(directive.timeline) => Some(Step::Follow),
             Data::Empty | Data::Partial => Some(Step::Copy),
             Data::Present if !self.is_server_running => Some(Step::Start),
-            Data::Present => Some(match report.position.filter(|_| report.activity == Activity::Detached) {
-                None => Step::Detach,
-                Some(at) if is_prefix(at, directive.timeline, forks) || !R::REWINDS_DIVERGED => Step::Follow,
-                Some(at) if is_abandoned(at, forks) => Step::Copy,
-                Some(_) => Step::Rewind,
-            }),
+            Data::Present => Some(self.step_towards_primary(forks)),
+        }
+    }
+
+    /// P8: a running server follows only if its log is a prefix of the primary's.
+    fn step_towards_primary(&self, forks: &[Fork]) -> Step {
+        // Only the position of a detached server is the end of its log.
+        let position = match self.report.position {
+            Some(position) if self.report.activity == Activity::Detached => position,
+            _ => return Step::Detach,
+        };
+
+        if is_prefix(position, self.directive.timeline, forks) || !R::REWINDS_DIVERGED {
+            Step::Follow
+        } else if is_abandoned(position, forks) {
+            Step::Copy
+        } else {
+            Step::Rewind
         }
     }
 
     /// Announces a step, before it has any effect.
     pub fn begin(&mut self, step: Step) {
-        self.report.log_bound.take_if(|_| step != Step::Detach);
+        // P17: a bound holds only while the server receives nothing.
+        if step != Step::Detach {
+            self.report.log_bound = None;
+        }
+
         let activity = match step {
             Step::Create | Step::Adopt | Step::Rewind | Step::Copy => {
                 self.is_server_running = false;
@@ -278,7 +313,10 @@ impl<R: Rules> Instance<R> {
     pub fn observe(&mut self, sample: Sample) {
         let report = &mut self.report;
         report.pending_restart = sample.pending_restart;
-        report.slots = sample.slots.or(report.slots.take());
+        if sample.slots.is_some() {
+            report.slots = sample.slots;
+        }
+
         match report.activity {
             Activity::Connecting | Activity::Streaming => {
                 report.activity =

@@ -70,6 +70,7 @@ impl ReplicaSet {
         if is_broken || context.policy.when_alone == WhenAlone::GoOn {
             return None;
         }
+
         let others = self.members.keys().filter(|other| **other != id && self.confirms(context, **other));
         let has_enough = primary.is_open && others.count() >= self.needed_confirmations(context) as usize;
         (!has_enough).then_some(Need::Confirmations)
@@ -96,6 +97,7 @@ impl ReplicaSet {
         if self.is_primary(id) || context.hosts.get(&id)?.is_failing {
             return None;
         }
+
         let is_settling = self.settles_at().is_some_and(|end| context.now < end);
         if is_settling { self.need_of(context, id) } else { self.need_against_reinit(context, id) }
     }
@@ -149,8 +151,8 @@ impl ReplicaSet {
 
     /// The standbys that should confirm commits, but do not.
     pub fn missing_standbys<'a>(&'a self, context: &'a Context) -> impl Iterator<Item = MemberId> + 'a {
-        let ordinary = self.members.iter().filter(|(_, it)| !it.is_retiring && it.read_only.is_none());
-        ordinary.map(|(id, _)| *id).filter(|id| !self.is_primary(*id) && !self.confirms(context, *id))
+        let staying = self.members.iter().filter(|(_, member)| member.is_staying());
+        staying.map(|(id, _)| *id).filter(|id| !self.is_primary(*id) && !self.confirms(context, *id))
     }
 
     /// Says why one of [`Self::missing_standbys`] confirms nothing.

@@ -73,9 +73,11 @@ impl Notes {
     /// The last role of this copy, if it has had one.
     #[must_use]
     pub fn former_role(&self) -> Option<FormerRole> {
+        // `None` is less than any timeline.
         let followed = self.followed.map(|fork| fork.timeline);
+        let timeline = self.led.max(followed)?;
         let was_primary = self.led > followed && !self.is_standby;
-        self.led.max(followed).map(|timeline| FormerRole { timeline, was_primary })
+        Some(FormerRole { timeline, was_primary })
     }
 
     /// The finished copy that a new run may use, although it has not streamed yet.
@@ -114,16 +116,26 @@ impl Notes {
         if data == Data::Present && directive.is_unknown_history(self.incarnation) {
             self.distrust("it took no part in the election after the disaster recovery");
         }
+
         // A new copy removes parts of the previous one before it replaces the record.
-        self.copied.take_if(|_| step == Step::Copy);
-        if let Some(copied) = self.copied.as_mut().filter(|_| data == Data::Partial) {
-            copied.starts = copied.starts.saturating_add((step == Step::Follow).into());
+        if step == Step::Copy {
+            self.copied = None;
+        }
+        if data == Data::Partial
+            && let Some(copied) = &mut self.copied
+        {
+            if step == Step::Follow {
+                copied.starts = copied.starts.saturating_add(1);
+            }
             if directive.incarnation > self.incarnation {
                 self.distrust("it was copied before the disaster recovery");
             }
         }
+
+        // P13: both numbers are stored before the runner acts on the directive.
         self.next_member = self.next_member.max(directive.next_member);
         self.incarnation = self.incarnation.max(directive.incarnation);
+
         // A start makes the data a standby again, and so removes the evidence.
         if self.is_standby && self.doubt.is_none() && has_left_recovery {
             self.distrust("the server was promoted or started outside Muster");
@@ -131,16 +143,22 @@ impl Notes {
                 return Verdict::Exit;
             }
         }
+
         if step == Step::Promote {
             self.is_standby = false;
             self.led = Some(directive.timeline);
             self.doubt = None;
             self.followed = None;
         }
+
+        // P12: an unverified copy is copied again, never rewound.
         if self.doubt.is_some() && matches!(step, Step::Follow | Step::Rewind) {
             return Verdict::ChooseAgain;
         }
-        if let (Step::Follow, Order::Follow { forks, .. }) = (step, &directive.order) {
+
+        if step == Step::Follow
+            && let Order::Follow { forks, .. } = &directive.order
+        {
             self.followed = forks.iter().rfind(|fork| fork.timeline == directive.timeline).copied();
         }
         Verdict::Proceed
@@ -151,6 +169,8 @@ impl Notes {
         if step == Step::Copy {
             self.copied = Some(Copied { timeline: directive.timeline, reinit: directive.reinit, starts: 0 });
         }
-        self.is_standby |= matches!(step, Step::Start | Step::Follow);
+        if matches!(step, Step::Start | Step::Follow) {
+            self.is_standby = true;
+        }
     }
 }

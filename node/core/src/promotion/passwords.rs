@@ -35,8 +35,8 @@ impl Password {
     /// line break.
     #[must_use]
     pub fn parse(value: &str) -> Option<&str> {
-        Some(value.trim_end_matches(['\r', '\n']))
-            .filter(|line| !line.is_empty() && !line.contains(['\r', '\n']))
+        let line = value.trim_end_matches(['\r', '\n']);
+        if line.is_empty() || line.contains(['\r', '\n']) { None } else { Some(line) }
     }
 }
 

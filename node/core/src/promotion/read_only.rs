@@ -26,15 +26,19 @@ impl ReplicaSet {
     /// Updates the delays, and retires the read-only standbys that are no longer declared.
     pub(super) fn update_read_only_members(&mut self, context: &Context) {
         let mut ends_a_delay = false;
-        for member in self.members.values_mut().filter(|member| member.read_only.is_some()) {
-            match member.node.and_then(|node| context.read_only.get(&node)) {
-                Some(delay) => {
-                    ends_a_delay |= delay.is_zero() && member.read_only != Some(*delay);
-                    member.read_only = Some(*delay);
-                }
-                None => member.is_retiring = true,
+        for member in self.members.values_mut() {
+            let Some(old_delay) = member.read_only else { continue };
+            let Some(&new_delay) = member.node.and_then(|node| context.read_only.get(&node)) else {
+                member.is_retiring = true;
+                continue;
+            };
+
+            if new_delay.is_zero() && !old_delay.is_zero() {
+                ends_a_delay = true;
             }
+            member.read_only = Some(new_delay);
         }
+
         // The response of a delayed standby is not the end of its log. A new timeline number asks for new responses.
         if let Phase::Electing(election) = &mut self.phase
             && ends_a_delay
@@ -47,11 +51,17 @@ impl ReplicaSet {
 
     /// Adds the declared standbys whose nodes have no member. They wait for the first promotion, so P1 never involves them.
     pub(super) fn add_read_only_members(&mut self, context: &Context) {
+        if !self.is_initialized() {
+            return;
+        }
+
         for (node, delay) in &context.read_only {
-            if self.is_initialized()
-                && self.member_on(*node).is_none()
-                && let Some(member) = self.add_member(Some(*node)).and_then(|id| self.members.get_mut(&id))
-            {
+            if self.member_on(*node).is_some() {
+                continue;
+            }
+
+            let Some(id) = self.add_member(Some(*node)) else { continue };
+            if let Some(member) = self.members.get_mut(&id) {
                 member.read_only = Some(*delay);
                 member.down_since = Some(context.now);
             }
@@ -89,7 +99,10 @@ impl ReplicaSet {
 
     /// Makes a read-only standby that an operator has promoted an ordinary member.
     pub(super) fn finish_takeover(&mut self, id: MemberId) {
-        if self.members.get_mut(&id).and_then(|member| member.read_only.take()).is_some() {
+        if let Some(member) = self.members.get_mut(&id)
+            && member.read_only.is_some()
+        {
+            member.read_only = None;
             // P13: a set from an earlier backup would not wait for this member. The higher number blocks its election.
             self.next_member = self.next_member.saturating_add(1);
         }

@@ -55,9 +55,14 @@ pub struct SlotRecord {
 
 impl SlotReport {
     pub(super) fn truncate(&mut self) {
-        let logical = std::mem::take(&mut self.logical).into_iter();
-        self.logical = logical.filter(|(name, _)| name.len() <= MAX_NAME_BYTES).take(MAX_SLOTS).collect();
-        self.physical = self.physical.iter().copied().take(MAX_MEMBERS).collect();
+        self.logical.retain(|name, _| name.len() <= MAX_NAME_BYTES);
+        while self.logical.len() > MAX_SLOTS {
+            self.logical.pop_last();
+        }
+
+        while self.physical.len() > MAX_MEMBERS {
+            self.physical.pop_last();
+        }
     }
 }
 
@@ -94,6 +99,7 @@ impl ReplicaSet {
                 && self.members.get(standby).is_some_and(|member| member.down_since.is_none())
                 && !self.has_failover_slots(*standby)
         };
+
         SlotOrder {
             failover: self.failover_slots().map(str::to_owned).collect(),
             has_physical: offered.is_some_and(|slots| slots.physical.contains(&id)),
@@ -104,19 +110,28 @@ impl ReplicaSet {
     /// Records the primary's slots. A slot that disappears within a timeline was dropped or invalidated, not lost.
     pub(super) fn note_slots(&mut self, context: &Context, changes: &mut Vec<Change>) {
         self.slots.lost.retain(|_, since| context.now < since.plus(LOST_TIME));
-        let reported = self.primary_report().and_then(|report| report.slots.as_ref());
-        let (Some(primary), Some(reported)) = (self.primary(), reported) else { return };
-        let member = primary.member;
+
+        let Some(primary) = self.primary().map(|primary| primary.member) else { return };
+        let Some(reported) = self.primary_report().and_then(|report| report.slots.as_ref()) else { return };
         let logical = reported.logical.clone();
+
         let record = &mut self.slots;
         record.lost.retain(|name, _| !logical.contains_key(name));
+
+        // P16: a slot that the first report of a new primary lacks is lost.
         if record.timeline != self.timeline {
             let lost: Vec<_> =
                 record.logical.keys().filter(|name| !logical.contains_key(*name)).cloned().collect();
+
             let room = MAX_SLOTS.saturating_sub(record.lost.len());
-            record.lost.extend(lost.iter().take(room).map(|name| (name.clone(), context.now)));
-            changes.extend((!lost.is_empty()).then_some(Change::SlotsLost(member, lost)));
+            for name in lost.iter().take(room) {
+                record.lost.insert(name.clone(), context.now);
+            }
+            if !lost.is_empty() {
+                changes.push(Change::SlotsLost(primary, lost));
+            }
         }
+
         record.timeline = self.timeline;
         record.logical = logical;
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Activity, Context, Member, MemberId, Quorum, ReplicaSet};
+use super::{Activity, Context, MemberId, Quorum, ReplicaSet};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::probe::{Outcome, Probe, kind};
 use crate::spec::WhenAlone;
@@ -26,6 +26,80 @@ pub struct FailedProbe {
     pub text: String,
 }
 
+/// The consequence of a failed probe.
+enum Consequence {
+    /// It is not reported.
+    Ignored,
+    /// It is reported, but a failover does not depend on it.
+    Reported,
+    /// It is reported, and counts against this member as the next primary.
+    CountsAgainst(MemberId),
+}
+
+/// Evaluates the failed probes of one service.
+struct ProbeEvaluation<'a> {
+    state: &'a State,
+    service: &'a ServiceName,
+    set: &'a ReplicaSet,
+    /// See [`State::steady_members`].
+    steady: BTreeMap<MemberId, NodeId>,
+}
+
+impl ProbeEvaluation<'_> {
+    fn consequence(&self, member: MemberId, probe: &Probe, cause: &str) -> Consequence {
+        let counts_unless_primary_shares = |is_shared: bool| {
+            if is_shared { Consequence::Reported } else { Consequence::CountsAgainst(member) }
+        };
+
+        match probe.kind.as_str() {
+            // If only the primary cannot reach a standby, the remaining members can still confirm that standby's commits.
+            kind::REPLICATION if self.set.is_primary(member) && self.is_passed_by_enough(probe) => {
+                Consequence::Reported
+            }
+            kind::REPLICATION => match probe.peer.and_then(|peer| self.set.member_on(peer)) {
+                Some(unreachable) if self.steady.contains_key(&unreachable) => {
+                    Consequence::CountsAgainst(unreachable)
+                }
+                _ => Consequence::Ignored,
+            },
+            kind::ARCHIVE if self.set.is_read_only(member) => Consequence::Ignored,
+            // A switchover cannot harm an archive that the primary does not fill either.
+            kind::ARCHIVE => counts_unless_primary_shares(self.failure_on_primary(kind::ARCHIVE).is_some()),
+            // Nor can it make a missing program or user worse if the primary lacks the same one.
+            kind::START => counts_unless_primary_shares(self.failure_on_primary(kind::START) == Some(cause)),
+            kind::WRITE => Consequence::CountsAgainst(member),
+            // Older agents store this probe and ignore it, and all must break ties alike.
+            kind::REPLAY if self.state.has_features(features::LEVEL_16_LOG_BOUNDS) => {
+                Consequence::CountsAgainst(member)
+            }
+            kind::PROGRAMS if self.state.has_features(features::LEVEL_18_HOST_UPDATES) => {
+                counts_unless_primary_shares(self.outcome_on_primary(kind::PROGRAMS).is_some())
+            }
+            kind::SLOTS => Consequence::Reported,
+            _ => Consequence::Ignored,
+        }
+    }
+
+    /// The outcome of the primary's own probe of this kind, if the primary is steady.
+    fn outcome_on_primary(&self, kind: &str) -> Option<&Outcome> {
+        let node = self.steady.get(&self.set.primary()?.member)?;
+        self.state.probe(*node, &Probe::of(kind, self.service))
+    }
+
+    fn failure_on_primary(&self, kind: &str) -> Option<&str> {
+        self.outcome_on_primary(kind)?.failure()
+    }
+
+    /// Whether the members that pass a `replication` probe are enough to confirm the commits of its peer.
+    fn is_passed_by_enough(&self, probe: &Probe) -> bool {
+        let passed = self.steady.iter().filter(|(id, node)| {
+            !self.set.is_read_only(**id) && self.state.probe(**node, probe) == Some(&Outcome::Passed)
+        });
+        let needed = self.set.active_quorum().confirmed_by.max(1);
+        u32::try_from(passed.count()).is_ok_and(|count| count >= needed)
+    }
+}
+
 impl ReplicaSet {
     /// Whether the next primary could commit without the present one as its standby.
     pub(crate) fn commits_without_primary(&self, context: &Context) -> bool {
@@ -38,50 +112,68 @@ impl State {
     /// The members that serve as the primary or stream from it, with their nodes. The probes of any other member, and those that
     /// connect to it, could fail merely because it is starting, stopping or changing its role.
     fn steady_members(&self, name: &ServiceName, set: &ReplicaSet) -> BTreeMap<MemberId, NodeId> {
-        let is_serving = set.primary().is_some_and(|primary| primary.is_open)
-            && !set.is_offline_for_upgrade()
-            && self.has_features(features::LEVEL_15_PROBES);
-        let Some(primary) = set.primary_report().filter(|_| is_serving) else { return BTreeMap::new() };
-        // The standbys still count while the primary stops, because the election that follows needs their outcomes.
-        let is_stopping = set.primary().is_some_and(|primary| primary.is_stopping);
-        let steady = |(id, member): (&MemberId, &Member)| {
-            let placement = self.slots.get(&SlotId { service: name.clone(), index: *id })?.current()?;
+        let mut steady = BTreeMap::new();
+        let Some(primary) = set.primary() else { return steady };
+        let Some(primary_report) = set.primary_report() else { return steady };
+        if !primary.is_open || set.is_offline_for_upgrade() || !self.has_features(features::LEVEL_15_PROBES) {
+            return steady;
+        }
+
+        for (&id, member) in &set.members {
+            let slot = self.slots.get(&SlotId { service: name.clone(), index: id });
+            let Some(placement) = slot.and_then(|slot| slot.current()) else { continue };
             let runs = placement.generation == member.generation
                 && placement.session.is_some()
                 && !placement.is_revoking();
-            let streams = member.report.activity == Activity::Streaming
-                && member.report.timeline == set.timeline
-                && primary.standbys.as_ref().is_none_or(|all| all.contains_key(id));
-            (runs && if set.is_primary(*id) { !is_stopping } else { streams })
-                .then_some((*id, placement.node))
-        };
-        set.members.iter().filter_map(steady).collect()
+
+            // The standbys still count while the primary stops, because the election that follows needs their outcomes.
+            let has_its_role = if id == primary.member {
+                !primary.is_stopping
+            } else {
+                member.report.activity == Activity::Streaming
+                    && member.report.timeline == set.timeline
+                    && primary_report.standbys.as_ref().is_none_or(|connected| connected.contains_key(&id))
+            };
+
+            if runs && has_its_role {
+                steady.insert(id, placement.node);
+            }
+        }
+        steady
     }
 
     /// [`super::Directive::probed`] for one member.
     pub(crate) fn probed_members(&self, slot: &SlotId, set: &ReplicaSet) -> BTreeMap<MemberId, u64> {
         let steady = self.steady_members(&slot.service, set);
         // The replication role may not exist until the primary is a source.
-        let is_due = steady.contains_key(&slot.index) && set.primary_report().is_some_and(|it| it.is_source);
-        let others = steady.into_keys().filter(|id| is_due && *id != slot.index && !set.is_read_only(*id));
+        let has_source = set.primary_report().is_some_and(|report| report.is_source);
+        if !steady.contains_key(&slot.index) || !has_source {
+            return BTreeMap::new();
+        }
+
+        let others = steady.into_keys().filter(|id| *id != slot.index && !set.is_read_only(*id));
         others.filter_map(|id| Some((id, set.members.get(&id)?.report.run))).collect()
     }
 
     /// P18: whether this is a primary with a failed `write` probe, and a failover would restore commits without losing one.
     pub(crate) fn has_healthy_standbys(&self, slot: &SlotId, set: &ReplicaSet) -> bool {
         let name = &slot.service;
-        let write = Probe::of(kind::WRITE, &slot.service);
-        let outcome = |id: MemberId| self.probe(set.members.get(&id)?.node?, &write);
-        if !set.is_primary(slot.index) || outcome(slot.index).is_none_or(|it| *it == Outcome::Passed) {
+        let write = Probe::of(kind::WRITE, name);
+        let write_outcome = |id: MemberId| self.probe(set.members.get(&id)?.node?, &write);
+        if !set.is_primary(slot.index)
+            || write_outcome(slot.index).is_none_or(|outcome| *outcome == Outcome::Passed)
+        {
             return false;
         }
+
         let Some((_, context)) = self.replica_set(name, self.now) else { return false };
         let is_healthy = |id: &MemberId| {
             set.can_take_over(&context, *id)
-                && outcome(*id) == Some(&Outcome::Passed)
+                && write_outcome(*id) == Some(&Outcome::Passed)
                 && set.members.get(id).is_some_and(|member| member.report.problem.is_none())
                 && context.hosts.get(id).is_some_and(|host| host.failed_probe.is_none() && !host.is_leaving)
         };
+
         // Any standby can win the election, so all must be healthy.
         let Quorum { members, confirmed_by } = &set.quorum;
         let mut standbys = members.iter().filter(|id| **id != slot.index);
@@ -94,65 +186,42 @@ impl State {
     /// P18: a fault that follows the role, such as a load that fills every disk, may have recently ended another primary.
     pub(crate) fn has_recently_failed_peer(&self, slot: &SlotId) -> bool {
         let is_recent = |since: Timestamp| self.now.since(since) < STEP_DOWN_PAUSE;
-        self.slots_of(&slot.service).filter(|(id, _)| *id != slot).any(|(_, other)| {
-            other.failures.last().is_some_and(|failure| is_recent(failure.at))
-                || other.current().is_some_and(|it| it.observed.restarts > 0 && is_recent(it.observed.since))
+
+        let mut peers = self.slots_of(&slot.service).filter(|(id, _)| *id != slot);
+        peers.any(|(_, peer)| {
+            let has_failed = peer.failures.last().is_some_and(|failure| is_recent(failure.at));
+            let has_restarted = peer.current().is_some_and(|placement| {
+                placement.observed.restarts > 0 && is_recent(placement.observed.since)
+            });
+            has_failed || has_restarted
         })
     }
 
     /// The probes of a promotable service that have recently failed.
     #[must_use]
     pub fn failed_replica_probes(&self, name: &ServiceName, set: &ReplicaSet) -> Vec<FailedProbe> {
+        // Every context of a set needs this list, so the usual case returns early.
         let mut nodes = set.members.values().filter_map(|member| member.node);
         if !nodes.any(|node| self.failed_probes(node, name).next().is_some()) {
             return Vec::new();
         }
-        let steady = self.steady_members(name, set);
-        // A switchover cannot harm an archive that the primary does not fill either.
-        let primary_archives = set
-            .primary()
-            .and_then(|primary| self.probe(*steady.get(&primary.member)?, &Probe::of(kind::ARCHIVE, name)))
-            .is_none_or(|outcome| outcome.failure().is_none());
-        // Nor can it make a missing program or user worse if the primary lacks the same one.
-        let primary_lacks = set.primary().and_then(|primary| {
-            self.probe(*steady.get(&primary.member)?, &Probe::of(kind::START, name))?.failure()
-        });
-        let primary_runs_programs = set
-            .primary()
-            .and_then(|primary| self.probe(*steady.get(&primary.member)?, &Probe::of(kind::PROGRAMS, name)))
-            .is_none();
-        // If only the primary cannot reach a standby, the remaining members can still confirm that standby's commits.
-        let is_reached_by_enough = |probe: &Probe| {
-            let passed = steady.iter().filter(|(id, node)| {
-                !set.is_read_only(**id) && self.probe(**node, probe) == Some(&Outcome::Passed)
-            });
-            u32::try_from(passed.count()).is_ok_and(|count| count >= set.active_quorum().confirmed_by.max(1))
-        };
-        let judge = |member: MemberId, node: NodeId, probe: &Probe, cause: &str| {
-            let is_read_only = set.is_read_only(member);
-            let subject = match probe.kind.as_str() {
-                kind::REPLICATION if set.is_primary(member) && is_reached_by_enough(probe) => None,
-                kind::REPLICATION => Some(set.member_on(probe.peer?).filter(|id| steady.contains_key(id))?),
-                kind::ARCHIVE if is_read_only => return None,
-                kind::ARCHIVE => primary_archives.then_some(member),
-                kind::START => (primary_lacks != Some(cause)).then_some(member),
-                kind::WRITE => Some(member),
-                // Older agents store this probe and ignore it, and all must break ties alike.
-                kind::REPLAY if self.has_features(features::LEVEL_16_LOG_BOUNDS) => Some(member),
-                kind::PROGRAMS if self.has_features(features::LEVEL_18_HOST_UPDATES) => {
-                    primary_runs_programs.then_some(member)
-                }
-                kind::SLOTS => None,
-                _ => return None,
-            };
-            let unfit = subject.filter(|id| !is_read_only && !set.is_primary(*id));
-            let text = format!("{} has failed: {cause}", self.describe_probe(node, probe));
-            Some(FailedProbe { member, unfit, text })
-        };
+
+        let evaluation =
+            ProbeEvaluation { state: self, service: name, set, steady: self.steady_members(name, set) };
         let mut failed = Vec::new();
-        for (member, node) in &steady {
-            let own = self.failed_probes(*node, name);
-            failed.extend(own.filter_map(|(probe, cause)| judge(*member, *node, probe, cause)));
+        for (&member, &node) in &evaluation.steady {
+            for (probe, cause) in self.failed_probes(node, name) {
+                let unfit = match evaluation.consequence(member, probe, cause) {
+                    Consequence::Ignored => continue,
+                    Consequence::Reported => None,
+                    // P14: a failover does not depend on a read-only standby.
+                    Consequence::CountsAgainst(id) if set.is_read_only(member) || set.is_primary(id) => None,
+                    Consequence::CountsAgainst(id) => Some(id),
+                };
+
+                let text = format!("{} has failed: {cause}", self.describe_probe(node, probe));
+                failed.push(FailedProbe { member, unfit, text });
+            }
         }
         failed
     }
@@ -163,17 +232,27 @@ impl State {
     pub fn unknown_replica_probes(&self, name: &ServiceName, set: &ReplicaSet) -> Vec<String> {
         let task = self.services.get(name).and_then(|service| service.spec.replicated_task());
         let postgres = task.and_then(|task| task.driver.as_postgres());
+        let has_archive = postgres.is_some_and(|postgres| postgres.archive.is_some());
+
         let mut steady = self.steady_members(name, set);
         steady.retain(|id, _| !set.is_read_only(*id));
+
+        // As the next primary, each standby would have to write, to archive, and to be reached by all other members.
         let mut needed = Vec::new();
-        for standby in steady.iter().filter(|(id, _)| !set.is_primary(**id)).map(|(_, node)| *node) {
+        for (&id, &standby) in &steady {
+            if set.is_primary(id) {
+                continue;
+            }
+
             needed.push((standby, Probe::of(kind::WRITE, name)));
-            if postgres.is_some_and(|postgres| postgres.archive.is_some()) {
+            if has_archive {
                 needed.push((standby, Probe::of(kind::ARCHIVE, name)));
             }
-            let followers = steady.values().filter(|node| **node != standby);
-            needed.extend(followers.map(|node| (*node, Probe::of(kind::REPLICATION, name).to(standby))));
+            for &follower in steady.values().filter(|node| **node != standby) {
+                needed.push((follower, Probe::of(kind::REPLICATION, name).to(standby)));
+            }
         }
+
         let unknown = needed.iter().filter(|(node, probe)| self.probe(*node, probe).is_none());
         unknown.map(|(node, probe)| self.describe_probe(*node, probe)).collect()
     }

@@ -117,6 +117,23 @@ impl Stage {
     }
 }
 
+/// The stage that an upgrade enters next.
+struct Transition {
+    stage: Stage,
+    /// Replaces [`Upgrade::failure`].
+    failure: Option<String>,
+}
+
+impl Transition {
+    fn to(stage: Stage) -> Self {
+        Self { stage, failure: None }
+    }
+
+    fn after_failure(stage: Stage, failure: String) -> Self {
+        Self { stage, failure: Some(failure) }
+    }
+}
+
 impl Upgrade {
     /// The installation in use, and the other one.
     #[must_use]
@@ -146,7 +163,9 @@ impl ReplicaSet {
 
     /// Like [`Self::upgrade_report`], for the run that is the primary.
     fn upgrade_report_of_primary(&self, context: &Context) -> Option<UpgradeReport> {
-        self.primary_report().and(self.upgrade_report(context, self.primary()?.member)).cloned()
+        // The member's latest report may be from a run that was not elected.
+        self.primary_report()?;
+        self.upgrade_report(context, self.primary()?.member).cloned()
     }
 
     /// The part of a member's directive that concerns the upgrade.
@@ -162,10 +181,12 @@ impl ReplicaSet {
             Stage::Failed => UpgradeTask::Discard,
             Stage::Checked | Stage::Converting | Stage::Switching => return None,
         };
+
+        let (_, unused) = upgrade.installations();
         Some(Box::new(UpgradeOrder {
             request: upgrade.request,
             task,
-            other: upgrade.installations().1.clone(),
+            other: unused.clone(),
             other_set: upgrade.other_set.clone(),
             baseline: upgrade.baseline,
         }))
@@ -178,10 +199,12 @@ impl ReplicaSet {
             // P13: the number that the directives have carried meanwhile is now used up.
             self.next_member = self.next_member.saturating_add(1);
         }
+
         upgrade.stage = stage;
         upgrade.failure = failure;
         upgrade.request = context.revision.0;
         upgrade.since = context.now;
+
         if stage.is_offline() {
             upgrade.timeline = self.timeline;
             upgrade.must_stop = true;
@@ -199,18 +222,24 @@ impl ReplicaSet {
         while let Some(change) = self.next_stage::<R>(context, changes) {
             changes.push(change);
         }
+
+        // P15: the primary converts and verifies while it holds its role, so it is stopped only afterwards.
         let Some(upgrade) = &self.upgrade else { return };
         let is_busy = matches!(upgrade.stage, Stage::Converting | Stage::Verifying);
         if upgrade.must_stop
             && upgrade.timeline == self.timeline
             && !is_busy
-            && let Some(primary) = self.primary_mut().filter(|primary| !primary.is_stopping)
+            && let Some(primary) = self.primary_mut()
+            && !primary.is_stopping
         {
             primary.is_stopping = true;
             changes.push(Change::StopPrimary(primary.member));
         }
-        for (id, host) in context.hosts.iter().filter(|(id, _)| self.members.contains_key(id)) {
-            if !host.is_stopping && host.placement.is_some_and(|(placed, _)| self.is_before_switch(placed)) {
+
+        for (id, host) in &context.hosts {
+            let runs_unused_directories =
+                host.placement.is_some_and(|(placed, _)| self.is_before_switch(placed));
+            if self.members.contains_key(id) && !host.is_stopping && runs_unused_directories {
                 changes.push(Change::Restart(*id));
             }
         }
@@ -218,100 +247,155 @@ impl ReplicaSet {
 
     /// Ends the checks if they are complete.
     pub(super) fn conclude_checks<R: Rules>(&mut self, context: &Context, changes: &mut Vec<Change>) {
-        if self.upgrade.as_ref().is_some_and(|upgrade| upgrade.stage == Stage::Checking) {
-            let change = self.next_stage::<R>(context, changes);
-            changes.extend(change);
+        let is_checking = self.upgrade.as_ref().is_some_and(|upgrade| upgrade.stage == Stage::Checking);
+        if is_checking && let Some(change) = self.next_stage::<R>(context, changes) {
+            changes.push(change);
         }
     }
 
+    /// Enters the next stage, if the current one has ended.
     fn next_stage<R: Rules>(&mut self, context: &Context, changes: &mut Vec<Change>) -> Option<Change> {
         let report = self.upgrade_report_of_primary(context);
-        let primary = self.primary().map(|primary| primary.member);
         let upgrade = self.upgrade.as_mut()?;
-        let primary = primary.filter(|_| upgrade.timeline == self.timeline);
-        let result = report.as_ref().map_or(UpgradeResult::Running, |report| report.result);
-        let text = report.as_ref().map(|report| report.text.clone()).filter(|text| !text.is_empty());
-        upgrade.is_written |= report.as_ref().is_some_and(|report| report.is_written);
-        let ended = |activity: &str| Some(format!("the primary has stopped or failed during {activity}"));
-        let (stage, failure) = match (upgrade.stage, primary, result) {
-            (Stage::Checking, None, _) => (Stage::Failed, ended("the checks")),
-            (Stage::Checking, Some(_), _) => self.result_of_checks(context)?,
-            (Stage::Converting, None, _) => (Stage::Failed, ended("the conversion")),
-            (Stage::Converting, Some(_), UpgradeResult::Failed) => (Stage::Failed, text),
-            (Stage::Converting, Some(member), UpgradeResult::Done) => {
-                let report = report?;
-                upgrade.converted = (member, report.copy);
-                upgrade.baseline = report.baseline;
-                upgrade.warnings.extend(text);
-                (Stage::Switching, None)
+        if report.as_ref().is_some_and(|report| report.is_written) {
+            upgrade.is_written = true;
+        }
+
+        // The stage relies on the primary of one timeline. Under any other number, that primary has ended (P2).
+        let stage = upgrade.stage;
+        let is_same_timeline = upgrade.timeline == self.timeline;
+        let transition = match self.primary().map(|primary| primary.member) {
+            Some(primary) if is_same_timeline => {
+                self.transition_with_primary::<R>(context, primary, report)?
             }
-            (Stage::Verifying, None, _) => (Stage::Upgraded, ended("the rollback")),
-            (Stage::Verifying, Some(_), _) if upgrade.is_written => {
-                (Stage::Upgraded, Some(requests::WRITTEN.to_owned()))
-            }
-            (Stage::Verifying, Some(_), UpgradeResult::Failed) => (Stage::Upgraded, text),
-            (Stage::Verifying, Some(_), _)
-                if result == UpgradeResult::Done || !R::ROLLBACK_NEEDS_STOPPED_SERVER =>
-            {
-                (Stage::Reverting, None)
-            }
-            (Stage::Switching, None, _) => (Stage::Upgraded, None),
-            (Stage::Reverting, None, _) => (Stage::RolledBack, None),
-            _ => return None,
+            _ => Self::transition_without_primary(stage)?,
         };
-        let switches = matches!(self.upgrade.as_ref()?.stage, Stage::Switching | Stage::Reverting);
-        let change = self.enter(context, stage, failure);
-        if switches {
+
+        let change = self.enter(context, transition.stage, transition.failure);
+        if matches!(stage, Stage::Switching | Stage::Reverting) {
             self.switch_directories(context);
             changes.push(Change::DirectoriesSwitched);
         }
         change
     }
 
+    /// The end of the current stage while its primary still runs. `report` is that primary's.
+    fn transition_with_primary<R: Rules>(
+        &mut self,
+        context: &Context,
+        primary: MemberId,
+        report: Option<UpgradeReport>,
+    ) -> Option<Transition> {
+        let upgrade = self.upgrade.as_mut()?;
+        let result = report.as_ref().map_or(UpgradeResult::Running, |report| report.result);
+        let text = report.as_ref().map(|report| report.text.clone()).filter(|text| !text.is_empty());
+
+        match (upgrade.stage, result) {
+            (Stage::Checking, _) => self.result_of_checks(context),
+
+            (Stage::Converting, UpgradeResult::Failed) => {
+                Some(Transition { stage: Stage::Failed, failure: text })
+            }
+            (Stage::Converting, UpgradeResult::Done) => {
+                let report = report?;
+                upgrade.converted = (primary, report.copy);
+                upgrade.baseline = report.baseline;
+                if let Some(warnings) = text {
+                    upgrade.warnings.push(warnings);
+                }
+                Some(Transition::to(Stage::Switching))
+            }
+
+            (Stage::Verifying, _) if upgrade.is_written => {
+                Some(Transition::after_failure(Stage::Upgraded, requests::WRITTEN.to_owned()))
+            }
+            (Stage::Verifying, UpgradeResult::Failed) => {
+                Some(Transition { stage: Stage::Upgraded, failure: text })
+            }
+            (Stage::Verifying, _) if result == UpgradeResult::Done || !R::ROLLBACK_NEEDS_STOPPED_SERVER => {
+                Some(Transition::to(Stage::Reverting))
+            }
+
+            _ => None,
+        }
+    }
+
+    /// The end of a stage whose primary has ended. That interrupts the primary's work, and permits a switch (P3).
+    fn transition_without_primary(stage: Stage) -> Option<Transition> {
+        let interrupted = |next: Stage, activity: &str| {
+            Transition::after_failure(next, format!("the primary has stopped or failed during {activity}"))
+        };
+
+        match stage {
+            Stage::Checking => Some(interrupted(Stage::Failed, "the checks")),
+            Stage::Converting => Some(interrupted(Stage::Failed, "the conversion")),
+            Stage::Verifying => Some(interrupted(Stage::Upgraded, "the rollback")),
+            Stage::Switching => Some(Transition::to(Stage::Upgraded)),
+            Stage::Reverting => Some(Transition::to(Stage::RolledBack)),
+            Stage::Checked | Stage::Upgraded | Stage::RolledBack | Stage::Finished | Stage::Failed => None,
+        }
+    }
+
     /// The stage that follows the checks, once they have ended.
-    fn result_of_checks(&mut self, context: &Context) -> Option<(Stage, Option<String>)> {
+    fn result_of_checks(&mut self, context: &Context) -> Option<Transition> {
         let is_overdue = context.now >= self.upgrade.as_ref()?.since.plus(RESPONSE_TIME);
+        let failed = |id: MemberId, cause: &str| {
+            Transition::after_failure(Stage::Failed, format!("{}: {cause}", context.name(id)))
+        };
+
+        // One failure ends the checks, even while other members are still checking.
         let mut warnings = Vec::new();
         let mut is_complete = true;
         for id in self.members.keys().copied().filter(|id| self.is_in_quorum(*id) || context.is_live(*id)) {
-            let failure = match self.upgrade_report(context, id).map(|report| (report.result, &report.text)) {
-                Some((UpgradeResult::Done, text)) => {
-                    warnings.extend(text.lines().filter(|_| self.is_primary(id)).map(str::to_owned));
-                    continue;
+            let Some(report) = self.upgrade_report(context, id) else {
+                if is_overdue {
+                    let cause = "it has not begun its checks; if an earlier release of Muster started it, run 'musterctl service restart'";
+                    return Some(failed(id, cause));
                 }
-                Some((UpgradeResult::Failed, text)) => text.as_str(),
-                None if is_overdue => {
-                    "it has not begun its checks; if an earlier release of Muster started it, run 'musterctl service restart'"
-                }
-                Some((UpgradeResult::Running, _)) | None => {
-                    is_complete = false;
-                    continue;
-                }
+                is_complete = false;
+                continue;
             };
-            return Some((Stage::Failed, Some(format!("{}: {failure}", context.name(id)))));
+
+            match report.result {
+                UpgradeResult::Failed => return Some(failed(id, &report.text)),
+                UpgradeResult::Running => is_complete = false,
+                UpgradeResult::Done if self.is_primary(id) => {
+                    warnings.extend(report.text.lines().map(str::to_owned))
+                }
+                UpgradeResult::Done => {}
+            }
         }
+        if !is_complete {
+            return None;
+        }
+
         let obstacle = self.upgrade_obstacle(context);
-        let upgrade = self.upgrade.as_mut().filter(|_| is_complete)?;
+        let upgrade = self.upgrade.as_mut()?;
         upgrade.warnings = warnings;
-        Some(match obstacle {
-            _ if upgrade.is_check_only => (Stage::Checked, None),
-            Some(obstacle) => (Stage::Failed, Some(obstacle)),
-            None => (Stage::Converting, None),
-        })
+
+        if upgrade.is_check_only {
+            Some(Transition::to(Stage::Checked))
+        } else if let Some(obstacle) = obstacle {
+            Some(Transition::after_failure(Stage::Failed, obstacle))
+        } else {
+            Some(Transition::to(Stage::Converting))
+        }
     }
 
     /// Replaces the record of the copies by that of the other directories. The primary has ended (P3).
     fn switch_directories(&mut self, context: &Context) {
         let Some(mut upgrade) = self.upgrade.take() else { return };
         let other_set = std::mem::replace(&mut upgrade.other_set, self.id.clone());
+
         if let Some(previous) = upgrade.previous.take() {
-            // Neither the numbers of timelines nor those of members are used twice (P2, P11).
+            // A rollback. Neither the numbers of timelines nor those of members are used twice (P2, P11).
             let timeline = self.timeline;
             let next_member = self.next_member;
             let is_paused = self.is_paused;
             *self = Self { timeline: timeline.max(previous.timeline), next_member, is_paused, ..*previous };
         } else {
             upgrade.previous = Some(Box::new(self.clone()));
+
             // The converted data is the intact copy of the last primary (P5), and every other copy is new (P7).
             let (source, copy) = upgrade.converted;
             for (id, member) in &mut self.members {
@@ -321,11 +405,14 @@ impl ReplicaSet {
             self.id = other_set;
             self.forks = vec![Fork { timeline: upgrade.timeline, parent: Position::default() }];
         }
+
+        // The recorded reports do not describe the placements that will run these directories.
         for member in self.members.values_mut() {
             member.report = Report::default();
             member.generation = Generation::default();
         }
         self.phase = Phase::Electing(Election::new(ElectionCause::Restart, context.now));
+
         upgrade.switched = Generation(context.revision.0);
         upgrade.must_stop = false;
         self.upgrade = Some(upgrade);
@@ -334,7 +421,10 @@ impl ReplicaSet {
     /// P13: a stage that a disaster recovery has interrupted may have ended either way, so it is not continued.
     pub(super) fn distrust_upgrade(&mut self, now: Timestamp) {
         let Some(upgrade) = &mut self.upgrade else { return };
-        upgrade.previous.iter_mut().for_each(|previous| previous.distrust(now));
+        if let Some(previous) = &mut upgrade.previous {
+            previous.distrust(now);
+        }
+
         if upgrade.stage.is_offline() {
             upgrade.stage = if upgrade.stage.uses_new_version() { Stage::Upgraded } else { Stage::Failed };
             upgrade.failure = Some("the cluster was recovered from a backup".to_owned());

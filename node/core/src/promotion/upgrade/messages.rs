@@ -33,8 +33,10 @@ impl Installation {
     /// Names the programs in messages.
     #[must_use]
     pub fn name(&self) -> String {
-        let directory = || self.programs.directory().to_owned();
-        self.programs.version.map_or_else(directory, |version| format!("PostgreSQL {version}"))
+        match self.programs.version {
+            Some(version) => format!("PostgreSQL {version}"),
+            None => self.programs.directory().to_owned(),
+        }
     }
 }
 

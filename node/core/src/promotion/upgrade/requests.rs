@@ -58,16 +58,18 @@ impl ReplicaSet {
                     .to_owned(),
             );
         }
-        self.quorum.members.iter().find_map(|id| {
+
+        for id in &self.quorum.members {
             let state = if context.hosts.get(id).is_some_and(|host| host.is_leaving) {
                 "is about to be stopped by a drain or an update"
             } else if *id != primary.member && !self.can_take_over(context, *id) {
                 "is not streaming and in sync"
             } else {
-                return None;
+                continue;
             };
-            Some(format!("{} {state}; see 'musterctl service show'", context.name(*id)))
-        })
+            return Some(format!("{} {state}; see 'musterctl service show'", context.name(*id)));
+        }
+        None
     }
 
     fn start_upgrade(
@@ -100,17 +102,23 @@ impl ReplicaSet {
                 }
             }
         }
-        let contains = |outer: &str, inner: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
+
         if current.programs.directory() == to.programs.directory() {
             return Err(format!("it already runs {}; name a later version", current.name()));
-        } else if contains(&current.data, &to.data) || contains(&to.data, &current.data) {
+        }
+        let contains = |outer: &str, inner: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
+        if contains(&current.data, &to.data) || contains(&to.data, &current.data) {
             return Err(format!(
                 "the new version needs a data directory apart from {}; set --data",
                 current.data
             ));
         }
-        self.upgrade_obstacle(context).map_or(Ok(()), Err)?;
-        let lineage = self.id.split('+').next().unwrap_or_default();
+        if let Some(obstacle) = self.upgrade_obstacle(context) {
+            return Err(obstacle);
+        }
+
+        // The suffix of an earlier upgrade is replaced, so that the ID does not grow with each one.
+        let original_id = self.id.split('+').next().unwrap_or_default();
         self.upgrade = Some(Box::new(Upgrade {
             stage: Stage::Checking,
             request: context.revision.0,
@@ -118,7 +126,7 @@ impl ReplicaSet {
             is_check_only,
             from: current.clone(),
             to: to.clone(),
-            other_set: format!("{lineage}+{}-{}", context.revision, context.now.0),
+            other_set: format!("{original_id}+{}-{}", context.revision, context.now.0),
             timeline: self.timeline,
             must_stop: false,
             converted: (0, 0),
@@ -135,7 +143,7 @@ impl ReplicaSet {
     fn roll_back(&mut self, context: &Context, accept_loss: bool) -> Result<Option<Change>, String> {
         let upgrade =
             self.upgrade.as_ref().ok_or("it has not been upgraded, so there is nothing to roll back")?;
-        let stage = match upgrade.stage {
+        match upgrade.stage {
             Stage::Checking | Stage::Converting | Stage::Switching => {
                 return Ok(self.enter(context, Stage::Failed, Some("it was cancelled".to_owned())));
             }
@@ -147,23 +155,26 @@ impl ReplicaSet {
                     "its upgrade was finished, which deleted the old data; restore a backup".to_owned()
                 );
             }
-            // The converted data has never been promoted.
-            Stage::Upgraded if accept_loss || (self.forks.len() == 1 && !self.is_restored()) => {
-                Stage::Reverting
-            }
-            Stage::Upgraded if upgrade.is_written => return Err(WRITTEN.to_owned()),
-            Stage::Upgraded
-                if self.primary_report().is_some() && self.primary().is_some_and(|it| !it.is_stopping) =>
-            {
-                Stage::Verifying
-            }
-            Stage::Upgraded => {
-                return Err(
-                    "it has no primary that could prove that nothing was written since the upgrade; wait for one, or add --accept-loss"
-                        .to_owned(),
-                );
-            }
+            Stage::Upgraded => {}
+        }
+
+        // P15: unless the converted data was never promoted, its primary must prove that nothing was written.
+        let was_never_promoted = self.forks.len() == 1 && !self.is_restored();
+        let can_verify =
+            self.primary_report().is_some() && self.primary().is_some_and(|primary| !primary.is_stopping);
+        let stage = if accept_loss || was_never_promoted {
+            Stage::Reverting
+        } else if upgrade.is_written {
+            return Err(WRITTEN.to_owned());
+        } else if can_verify {
+            Stage::Verifying
+        } else {
+            return Err(
+                "it has no primary that could prove that nothing was written since the upgrade; wait for one, or add --accept-loss"
+                    .to_owned(),
+            );
         };
+
         self.check_old_copies(context, accept_loss)?;
         Ok(self.enter(context, stage, None))
     }
@@ -173,23 +184,27 @@ impl ReplicaSet {
         let Some(previous) = self.upgrade.as_ref().and_then(|upgrade| upgrade.previous.as_ref()) else {
             return Ok(());
         };
+
         let report = |id: &MemberId| self.upgrade_report(context, *id);
         let has_copy = |id: &MemberId| report(id).is_some_and(|report| report.result == UpgradeResult::Done);
         let members = &previous.quorum.members;
-        let count = members.iter().filter(|id| has_copy(id)).count();
-        let missing = members.iter().find_map(|id| {
+        let copies = members.iter().filter(|id| has_copy(id)).count();
+        let first_failure = members.iter().find_map(|id| {
             let report = report(id).filter(|report| report.result == UpgradeResult::Failed)?;
             Some(format!("{}: {}", context.name(*id), report.text))
         });
-        if count >= Sound::responses_needed(&previous.quorum)
-            || previous.last_primary.as_ref().is_some_and(has_copy)
-            || (accept_loss && (count > 0 || missing.is_none()))
-        {
+
+        // P5: an election needs enough responses, or that of the last primary.
+        let can_elect = copies >= Sound::responses_needed(&previous.quorum)
+            || previous.last_primary.as_ref().is_some_and(has_copy);
+        let may_have_any_copy = copies > 0 || first_failure.is_none();
+        if can_elect || (accept_loss && may_have_any_copy) {
             return Ok(());
         }
+
         Err(format!(
             "too few running instances have the old data to elect a primary ({})",
-            missing.as_deref().unwrap_or("wait until the instances run, or add --accept-loss")
+            first_failure.as_deref().unwrap_or("wait until the instances run, or add --accept-loss")
         ))
     }
 
@@ -204,7 +219,10 @@ impl ReplicaSet {
         if let Some(obstacle) = self.upgrade_obstacle(context) {
             return Err(format!("the old data is kept, because {obstacle}"));
         }
-        self.upgrade.iter_mut().for_each(|upgrade| upgrade.previous = None);
+
+        if let Some(upgrade) = &mut self.upgrade {
+            upgrade.previous = None;
+        }
         Ok(self.enter(context, Stage::Finished, None))
     }
 }

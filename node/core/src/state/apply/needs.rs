@@ -12,12 +12,14 @@ use crate::state::{State, features};
 impl State {
     /// Re-evaluates the rollouts that depend on host requirements. Returns whether there are any.
     pub(super) fn evaluate_needs(&mut self, events: &mut Vec<Event>) -> bool {
-        let depends = |service: &&Service| {
+        let mut names: Vec<ServiceName> = Vec::new();
+        for service in self.services.values() {
             let goes_on = service.wanted && !service.is_paused();
-            goes_on && self.checks_hosts_for(&service.spec) && self.has_outdated(service)
-        };
-        let services = self.services.values().map(|service| &**service).filter(depends);
-        let names: Vec<ServiceName> = services.map(|service| service.spec.name.clone()).collect();
+            if goes_on && self.checks_hosts_for(&service.spec) && self.has_outdated(service) {
+                names.push(service.spec.name.clone());
+            }
+        }
+
         for name in &names {
             self.evaluate_needs_of(name, events);
         }
@@ -26,47 +28,82 @@ impl State {
 
     /// Halts a rollout if none of the remaining instances can be restarted, because no eligible host meets the requirements.
     pub(super) fn evaluate_needs_of(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
-        let service = self.services.get(name).filter(|s| s.wanted && !s.is_paused());
-        let Some(service) = service.filter(|_| self.has_features(features::LEVEL_5_HOST_PROBES)) else {
-            return;
-        };
-        if !self.checks_hosts_for(&service.spec) {
+        let Some(service) = self.services.get(name) else { return };
+        if !service.wanted || service.is_paused() {
             return;
         }
-        let current = self.slots_of(name).filter_map(|(id, slot)| Some((id, slot.current()?)));
-        let current = current.filter(|(id, p)| p.session.is_some() && self.wants(id));
-        let (left, new): (Vec<_>, Vec<_>) = current.partition(|(_, p)| service.is_outdated(p));
-        let Some(why) = self.lacks_all(service, &left) else { return };
+        if !self.has_features(features::LEVEL_5_HOST_PROBES) || !self.checks_hosts_for(&service.spec) {
+            return;
+        }
+
+        let mut outdated = Vec::new();
+        let mut has_new_instance = false;
+        for (id, slot) in self.slots_of(name) {
+            let Some(placement) = slot.current() else { continue };
+            if placement.session.is_none() || !self.wants(id) {
+                continue;
+            }
+
+            if service.is_outdated(placement) {
+                outdated.push((id, placement));
+            } else {
+                has_new_instance = true;
+            }
+        }
+
+        let Some(why) = self.lacks_all(service, &outdated) else { return };
         // New instances that are already running are not stopped because another host lacks a requirement.
-        self.halt_rollout(name, why, new.is_empty(), events);
+        let may_revert = !has_new_instance;
+        self.halt_rollout(name, why, may_revert, events);
     }
 
     /// The reason why none of these instances can be restarted anywhere, once every eligible host has probed the requirements.
-    fn lacks_all(&self, service: &Service, left: &[(&SlotId, &Placement)]) -> Option<String> {
+    fn lacks_all(&self, service: &Service, outdated: &[(&SlotId, &Placement)]) -> Option<String> {
         let lacking = |node: NodeId| {
             let session = self.session_of(node).filter(|session| self.has_checked(session, service))?;
             // A missing image is being pulled.
             session.lacks(&service.spec).find(|path| !matches!(path, HostPath::Image(_)))
         };
-        let (slot, first) = left.first()?;
+
+        let (slot, first) = outdated.first()?;
         let path = lacking(first.node)?;
-        if !left.iter().all(|(_, current)| lacking(current.node).is_some()) {
+        if outdated.iter().any(|(_, placement)| lacking(placement.node).is_none()) {
             return None;
         }
-        let has_agent = |node: &&Node| self.session_of(node.id).is_some_and(|s| s.agent_gone.is_none());
-        let may_take = |node: &&Node| has_agent(node) && lacking(node.id).is_none();
+
         let is_bound = service.spec.mode == Mode::Everywhere || self.stays_with_data(&service.spec.name);
-        let others: Vec<&Node> = self.nodes.values().filter(|_| !is_bound).filter(may_take).collect();
-        let occupancy = Occupancy::of(self, others.iter().copied(), |other| *other == service.spec.name);
-        let can_move = |slot: &SlotId| {
-            let fit = Fit::new(self, &occupancy, slot, None);
-            let mut sites = others.iter().filter_map(|node| occupancy.site(self, node));
-            fit.is_some_and(|fit| sites.any(|site| fit.objection(&site).is_none()))
-        };
-        if !others.is_empty() && left.iter().any(|(slot, _)| can_move(slot)) {
-            return None;
+        if !is_bound {
+            // A host that has not probed the requirements yet may still meet them.
+            let may_take = |node: &&Node| {
+                let has_agent = self.session_of(node.id).is_some_and(|session| session.agent_gone.is_none());
+                has_agent && lacking(node.id).is_none()
+            };
+            let others: Vec<&Node> = self.nodes.values().filter(may_take).collect();
+            if self.can_move_any_outdated(service, outdated, &others) {
+                return None;
+            }
         }
+
         let host = self.name_of(first.node);
         Some(format!("{slot} was not touched: {host} {path}, and no other host can take it"))
+    }
+
+    /// Whether any of these instances fits on any of these nodes.
+    fn can_move_any_outdated(
+        &self,
+        service: &Service,
+        outdated: &[(&SlotId, &Placement)],
+        nodes: &[&Node],
+    ) -> bool {
+        if nodes.is_empty() {
+            return false;
+        }
+
+        let occupancy = Occupancy::of(self, nodes.iter().copied(), |other| *other == service.spec.name);
+        outdated.iter().any(|(slot, _)| {
+            let Some(fit) = Fit::new(self, &occupancy, slot, None) else { return false };
+            let mut sites = nodes.iter().filter_map(|node| occupancy.site(self, node));
+            sites.any(|site| fit.objection(&site).is_none())
+        })
     }
 }

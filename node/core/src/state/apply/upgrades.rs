@@ -35,14 +35,16 @@ impl State {
         context: &Context,
         request: &UpgradeRequest,
     ) -> Result<Option<Change>, String> {
-        let spec = self.services.get(name).map(|service| &service.spec);
-        let (spec, current) = spec
-            .and_then(|spec| Some((spec, installation_of(spec)?)))
-            .ok_or("only a service with the postgres driver can be upgraded; change its file and apply it")?;
+        let not_postgres =
+            "only a service with the postgres driver can be upgraded; change its file and apply it";
+        let spec = &self.services.get(name).ok_or(not_postgres)?.spec;
+        let current = installation_of(spec).ok_or(not_postgres)?;
+
         if let UpgradeRequest::Start { to, .. } = request {
             self.check_no_restore(name)?;
             crate::spec::validate::check(&with_installation(spec, to)).map_err(|error| error.to_string())?;
         }
+
         set.request_upgrade(context, &current, request)
     }
 
@@ -51,14 +53,18 @@ impl State {
         let Some(upgrade) = self.replica_sets.get(&spec.name).and_then(|set| set.upgrade.as_ref()) else {
             return Ok(());
         };
-        let (used, unused) = upgrade.installations();
-        let data = |spec: &ServiceSpec| installation_of(spec).map(|installation| installation.data);
-        let current = self.services.get(&spec.name).and_then(|service| data(&service.spec));
+        let is_in_progress = upgrade.stage.is_offline() || upgrade.stage == Stage::Checking;
         let has_switched = upgrade.stage.uses_new_version() || upgrade.stage == Stage::RolledBack;
-        let why = if (upgrade.stage.is_offline() || upgrade.stage == Stage::Checking) && !self.has_spec(spec)
-        {
+
+        let (used, unused) = upgrade.installations();
+        let data_of = |spec: &ServiceSpec| installation_of(spec).map(|installation| installation.data);
+        let old_data = self.services.get(&spec.name).and_then(|service| data_of(&service.spec));
+        let new_data = data_of(spec);
+        let returns_to_unused_data = new_data != old_data && new_data.as_ref() == Some(&unused.data);
+
+        let why = if is_in_progress && !self.has_spec(spec) {
             "a major upgrade is in progress; wait until it has finished".to_owned()
-        } else if has_switched && data(spec) != current && data(spec).as_ref() == Some(&unused.data) {
+        } else if has_switched && returns_to_unused_data {
             format!(
                 "data: 'musterctl service upgrade' has moved the database to {} with {}; update the service file, for example \
                  from 'musterctl service export'",
@@ -73,12 +79,18 @@ impl State {
 
     /// Gives the service the programs and the data directory that its set now uses.
     pub(super) fn declare_installation(&mut self, name: &ServiceName, set: &ReplicaSet) {
-        let Some((service, upgrade)) = self.services.get(name).zip(set.upgrade.as_ref()) else { return };
-        self.declare(with_installation(&service.spec, upgrade.installations().0), None);
+        let Some(service) = self.services.get(name) else { return };
+        let Some(upgrade) = &set.upgrade else { return };
+
+        let (used, _) = upgrade.installations();
+        self.declare(with_installation(&service.spec, used), None);
+
         if let Some(service) = self.services.get_mut(name).map(Arc::make_mut) {
             // All instances are restarted at once, and only `service upgrade` can revert the change.
             service.progress = Progress::default();
-            service.former.iter_mut().for_each(|former| former.left = true);
+            for former in &mut service.former {
+                former.left = true;
+            }
         }
     }
 
@@ -86,13 +98,16 @@ impl State {
     pub(super) fn restart_member(
         &mut self,
         name: &ServiceName,
-        (set, context): (&ReplicaSet, &Context),
+        set: &ReplicaSet,
+        context: &Context,
         index: MemberId,
         events: &mut Vec<Event>,
     ) {
-        let placement = context.hosts.get(&index).and_then(|host| host.placement);
-        let node = set.members.get(&index).and_then(|member| member.node);
-        let Some(((generation, session), node)) = placement.zip(node) else { return };
+        let Some((generation, session)) = context.hosts.get(&index).and_then(|host| host.placement) else {
+            return;
+        };
+        let Some(node) = set.members.get(&index).and_then(|member| member.node) else { return };
+
         let slot = SlotId { service: name.clone(), index };
         let target = Target { node, session: Some(session) };
         let revoked = self.revoke(&slot, generation, Some(target), "its major version has changed", events);
@@ -102,7 +117,9 @@ impl State {
     pub(super) fn upgrade_event(&self, name: &ServiceName, upgrade: &Upgrade, stage: Stage) -> Event {
         let from = upgrade.from.name();
         let to = upgrade.to.name();
-        let failure = upgrade.failure.as_deref().filter(|_| upgrade.stage == stage);
+        // One entry can pass through several stages, and the recorded failure belongs to the last one.
+        let failure = if upgrade.stage == stage { upgrade.failure.as_deref() } else { None };
+
         let text = match (stage, failure) {
             (Stage::Checking, _) => format!("is being checked for an upgrade to {to}"),
             (Stage::Checked, _) => format!("has passed the checks for an upgrade to {to}"),
@@ -116,6 +133,7 @@ impl State {
             (Stage::Finished, _) => format!("deletes its old data in {}", upgrade.from.data),
             (Stage::Failed, _) => format!("was not upgraded to {to}: {}", failure.unwrap_or_default()),
         };
+
         let event =
             self.service_event(EventKind::DatabaseUpgradeChanged, name, format!("service {name} {text}"));
         event.with("stage", stage.as_str())

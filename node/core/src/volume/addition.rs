@@ -39,7 +39,7 @@ impl State {
         let service = &spec.name;
 
         // A changed name would otherwise start the service on an empty volume.
-        let present = self.services.get(service).map(|it| &it.spec);
+        let present = self.services.get(service).map(|declared| &declared.spec);
         let is_in_use = |volume: &&Volume| present.is_none_or(|present| declares(present, &volume.name));
         let mut in_use = set.volumes.iter().filter(is_in_use);
         if let Some(dropped) = in_use.find(|volume| volume.is_formatted && !declares(spec, &volume.name)) {
@@ -49,6 +49,7 @@ impl State {
                 dropped.name
             ));
         }
+
         if set.volumes.len() + added.len() > MAX_VOLUMES {
             return Err(format!(
                 "volume {name} cannot be added, because the service has already had {} volumes; use a directory on one of those",
@@ -91,9 +92,10 @@ impl State {
             for copy in &set.copies {
                 let report = self.fresh_report(copy);
                 let allocated = report.and_then(|report| report.volume(&volume.name));
-                if allocated.is_some_and(|it| it.allocated_bytes >= volume.agreed_bytes) {
+                if allocated.is_some_and(|allocated| allocated.allocated_bytes >= volume.agreed_bytes) {
                     continue;
                 }
+
                 let node = self.name_of(copy.id.node);
                 return Some(match report.and_then(|report| report.error.as_ref()) {
                     Some(error) => format!("{node} cannot create it: {error}"),

@@ -2,11 +2,12 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::host::is_complete;
 use super::report::Disk;
 use super::rules::Sound;
-use super::{Move, VolumeSet};
+use super::{Move, VolumeCopy, VolumeSet};
 use crate::id::{NodeId, ServiceName};
 use crate::scheduler::{self, Refused};
 use crate::spec::file::Size;
@@ -26,6 +27,16 @@ struct Load {
     pending_bytes: u64,
 }
 
+/// The order of the nodes for a new copy. The fields are compared from first to last, and the lowest rank is the best.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    shares_zone: bool,
+    weight: Reverse<i64>,
+    copies: usize,
+    free_bytes: Reverse<u64>,
+    node: NodeId,
+}
+
 /// Evaluates the nodes for a new copy of one set.
 pub(crate) struct Choice<'a> {
     state: &'a State,
@@ -42,10 +53,14 @@ impl<'a> Choice<'a> {
             for copy in &set.copies {
                 let load = loads.entry(copy.id.node).or_default();
                 load.copies += 1;
-                load.pending_bytes += if copy.is_allocated { 0 } else { set.bytes() };
+                if !copy.is_allocated {
+                    load.pending_bytes += set.bytes();
+                }
             }
         }
-        let is_guarded = state.services.get(service).is_some_and(|it| state.guards_secrets(&it.spec));
+
+        let is_guarded =
+            state.services.get(service).is_some_and(|declared| state.guards_secrets(&declared.spec));
         Self { state, service, set, loads, is_guarded }
     }
 
@@ -67,8 +82,10 @@ impl<'a> Choice<'a> {
 
     /// Why the service could never fail over to a node.
     fn refusal(&self, node: &Node) -> Option<Refused> {
-        let applies = self.state.has_features(features::LEVEL_15_VOLUME_CHECKS);
-        applies.then(|| scheduler::host_objection(self.state, self.service, node)).flatten()
+        if !self.state.has_features(features::LEVEL_15_VOLUME_CHECKS) {
+            return None;
+        }
+        scheduler::host_objection(self.state, self.service, node)
     }
 
     /// Why a node cannot take a copy.
@@ -79,19 +96,22 @@ impl<'a> Choice<'a> {
         if let Some(refused) = self.refusal(node) {
             return Some(refused.to_string());
         }
+
         let Some(pool) = self.state.volumes.pools.get(&node.id) else {
             return Some("has not reported its volume pool yet".to_owned());
         };
         let free = self.free_bytes(node.id);
         let needed = self.set.bytes();
+        let needs_xfs = self.set.volumes.iter().any(|volume| volume.file_system == FileSystem::Xfs);
+
         if let Some(error) = &pool.error {
             Some(format!("cannot store volumes: {error}"))
         } else if pool.endpoint.is_none() {
             Some("has no address for the replication of volumes".to_owned())
-        } else if !pool.has_xfs && self.set.volumes.iter().any(|volume| volume.file_system == FileSystem::Xfs)
-        {
+        } else if needs_xfs && !pool.has_xfs {
             Some("has no mkfs.xfs; install xfsprogs".to_owned())
         } else if free < needed {
+            // The message shows whole MiB.
             let free = Size(free >> 20 << 20);
             let needed = Size(needed);
             Some(format!("has {free} free in the pool {}, but the volumes need {needed}", pool.location))
@@ -102,9 +122,13 @@ impl<'a> Choice<'a> {
 
     /// Why a node cannot take the copy beside the one on `partner`. DRBD replicates sectors, so their sizes must be equal.
     pub(crate) fn mismatch(&self, node: NodeId, partner: NodeId) -> Option<String> {
-        let size =
-            |node| self.state.volumes.pools.get(&node).map(|it| it.sector_bytes).filter(|size| *size > 0);
-        let (own, other) = size(node).zip(size(partner)).filter(|(own, other)| own != other)?;
+        let own = self.state.volumes.pools.get(&node)?.sector_bytes;
+        let other = self.state.volumes.pools.get(&partner)?.sector_bytes;
+        let is_unknown = own == 0 || other == 0;
+        if is_unknown || own == other {
+            return None;
+        }
+
         let partner = self.state.name_of(partner);
         Some(format!(
             "has a pool with sectors of {own} bytes, but the pool on {partner} has sectors of {other} bytes"
@@ -126,30 +150,32 @@ impl<'a> Choice<'a> {
 
     /// The best node beside the copy on `partner`, other than `excluded`.
     pub(crate) fn best(&self, partner: NodeId, excluded: Option<NodeId>) -> Option<NodeId> {
-        let fits = |node: &NodeId| {
-            ![Some(partner), excluded].contains(&Some(*node)) && self.mismatch(*node, partner).is_none()
+        let fits = |node: NodeId| {
+            node != partner && Some(node) != excluded && self.mismatch(node, partner).is_none()
         };
-        self.ranked(Some(partner)).into_iter().find(fits)
+        self.ranked(Some(partner)).into_iter().find(|node| fits(*node))
     }
 
     /// The nodes that can take a copy, the best one first.
     pub(crate) fn ranked(&self, partner: Option<NodeId>) -> Vec<NodeId> {
-        let zone = |node: &Node| node.all_labels().get(ZONE).cloned();
-        let taken = partner.and_then(|partner| zone(self.state.nodes.get(&partner)?));
-        let prefer = self.state.services.get(self.service).map_or(&[][..], |it| &it.spec.placement.prefer);
+        let partner = partner.and_then(|partner| self.state.nodes.get(&partner));
+        let partner_zone = partner.and_then(|partner| partner.all_labels().get(ZONE).cloned());
+        let preferences =
+            self.state.services.get(self.service).map_or(&[][..], |service| &service.spec.placement.prefer);
+
         let rank = |node: &&Node| {
             let labels = node.all_labels();
-            let preferred = prefer.iter().filter(|it| it.label.holds(node.name.as_str(), &labels));
-            let weight: i64 = preferred.map(|it| i64::from(it.weight)).sum();
-            let copies = self.loads.get(&node.id).map_or(0, |load| load.copies);
-            (
-                taken.is_some() && zone(node) == taken,
-                Reverse(weight),
-                copies,
-                Reverse(self.free_bytes(node.id)),
-                node.id,
-            )
+            let matched =
+                preferences.iter().filter(|preference| preference.label.holds(node.name.as_str(), &labels));
+            Rank {
+                shares_zone: partner_zone.is_some() && labels.get(ZONE) == partner_zone.as_ref(),
+                weight: Reverse(matched.map(|preference| i64::from(preference.weight)).sum()),
+                copies: self.loads.get(&node.id).map_or(0, |load| load.copies),
+                free_bytes: Reverse(self.free_bytes(node.id)),
+                node: node.id,
+            }
         };
+
         let mut nodes: Vec<&Node> =
             self.state.nodes.values().filter(|node| self.objection(node).is_none()).collect();
         nodes.sort_by_cached_key(rank);
@@ -177,23 +203,25 @@ impl<'a> Choice<'a> {
         if self.awaits_reports() {
             return None;
         }
+
+        // V10: without an import, no empty volume is created while a pool may hold the data.
         let source = self.state.import_node(self.service);
-        let nodes = self.ranked(None);
         if source.is_none() && self.state.unrecorded_data(self.service).is_some() {
             return None;
         }
+
+        let nodes = self.ranked(None);
+        let may_be_first = |node: NodeId| source.is_none_or(|source| source == node);
         if self.allows_single_copy() {
-            let only = nodes.into_iter().find(|node| source.is_none_or(|source| source == *node))?;
+            let only = nodes.into_iter().find(|node| may_be_first(*node))?;
             return Some(vec![only]);
         }
 
         let has_partner =
             |first: NodeId| nodes.iter().any(|node| *node != first && self.mismatch(*node, first).is_none());
-        let first = nodes
-            .iter()
-            .copied()
-            .find(|node| source.is_none_or(|source| source == *node) && has_partner(*node))?;
-        Some(vec![first, self.best(first, None)?])
+        let first = nodes.iter().copied().find(|node| may_be_first(*node) && has_partner(*node))?;
+        let second = self.best(first, None)?;
+        Some(vec![first, second])
     }
 }
 
@@ -207,7 +235,7 @@ impl State {
     /// V16: the host that gets a second copy of a service's volumes now.
     pub(crate) fn due_second_copy(&self, service: &ServiceName, set: &VolumeSet) -> Option<NodeId> {
         let source = set.single_copy()?;
-        let is_used = self.services.get(service).is_some_and(|it| !it.spec.volumes.is_empty());
+        let is_used = self.services.get(service).is_some_and(|declared| !declared.spec.volumes.is_empty());
         if !is_used || self.pause.is_some() || self.is_held() {
             return None;
         }
@@ -224,21 +252,18 @@ impl State {
     /// or had a failed disk for `replace_after`. A copy that was rolled back is replaced at once, on its own host if possible.
     #[must_use]
     pub fn due_replacement(&self, service: &ServiceName, now: Timestamp) -> Option<Move> {
-        let set = self.volumes.sets.get(service).filter(|_| self.pause.is_none() && !self.is_held())?;
-        let spec = self.services.get(service).map(|it| &it.spec).filter(|spec| !spec.volumes.is_empty());
-        let after = spec.map_or(DEFAULT_REPLACE_AFTER, |spec| spec.replace_after);
-        let old = set.copies.iter().find(|copy| {
-            let Some(stale_since) = copy.stale_since else { return false };
-            let Some(node) = self.nodes.get(&copy.id.node) else { return true };
-            let has_failed = self.fresh_report(copy).is_some_and(|report| {
-                report.seen.disk == Disk::Diskless
-                    || (report.error.is_some() && report.seen.disk == Disk::Unknown)
-            });
-            let since =
-                node.lost.map(|lost| lost.since.max(stale_since)).or(has_failed.then_some(stale_since));
-            let is_rolled_back = copy.is_rolled_back && node.lost.is_none();
-            !node.maintenance && (is_rolled_back || since.is_some_and(|since| now >= since.plus(after)))
-        })?;
+        if self.pause.is_some() || self.is_held() {
+            return None;
+        }
+        let set = self.volumes.sets.get(service)?;
+
+        // A set outlives its service, and the declaration of its volumes.
+        let replace_after = match self.services.get(service) {
+            Some(declared) if !declared.spec.volumes.is_empty() => declared.spec.replace_after,
+            _ => DEFAULT_REPLACE_AFTER,
+        };
+        let old = set.copies.iter().find(|copy| self.is_due_for_replacement(copy, replace_after, now))?;
+
         let from = old.id.node;
         if set.may_replace::<Sound>(from).is_err()
             || !self.has_source(set, from)
@@ -248,16 +273,58 @@ impl State {
         {
             return None;
         }
+
+        let to = self.host_of_replacement(service, set, old)?;
+        Some(Move { from, to })
+    }
+
+    fn is_due_for_replacement(&self, copy: &VolumeCopy, replace_after: Duration, now: Timestamp) -> bool {
+        // V9: only a stale copy is replaced.
+        let Some(stale_since) = copy.stale_since else { return false };
+        // A host that has left the cluster does not return.
+        let Some(node) = self.nodes.get(&copy.id.node) else { return true };
+        if node.maintenance {
+            return false;
+        }
+
+        if let Some(lost) = node.lost {
+            return now >= lost.since.max(stale_since).plus(replace_after);
+        }
+        if copy.is_rolled_back {
+            return true;
+        }
+
+        let has_failed = self.fresh_report(copy).is_some_and(|report| {
+            report.seen.disk == Disk::Diskless
+                || (report.error.is_some() && report.seen.disk == Disk::Unknown)
+        });
+        has_failed && now >= stale_since.plus(replace_after)
+    }
+
+    /// The host of the copy that replaces `old` automatically.
+    fn host_of_replacement(
+        &self,
+        service: &ServiceName,
+        set: &VolumeSet,
+        old: &VolumeCopy,
+    ) -> Option<NodeId> {
+        let from = old.id.node;
+        let partner = set.peer_of(from)?.id.node;
         let choice = Choice::new(self, service, set);
+        let same_host_fits = self.nodes.get(&from).is_some_and(|node| choice.objection(node).is_none())
+            && choice.mismatch(from, partner).is_none();
+
+        if same_host_fits && old.is_rolled_back {
+            return Some(from);
+        }
+        if let Some(other) = choice.best(partner, Some(from)) {
+            return Some(other);
+        }
+
         // A host that has lost the files of its copy can store a new one. A disk that has failed would fail again.
         let has_lost_files = old.is_allocated
             && self.fresh_report(old).is_some_and(|report| set.has_lost_files(report))
             && self.has_features(features::LEVEL_15_LOST_COPIES);
-        let partner = set.peer_of(from)?.id.node;
-        let fits = |node: &&Node| choice.objection(node).or_else(|| choice.mismatch(from, partner)).is_none();
-        let same_host = self.nodes.get(&from).filter(fits).map(|node| node.id);
-        let to = same_host.filter(|_| old.is_rolled_back).or_else(|| choice.best(partner, Some(from)));
-        let to = to.or(same_host.filter(|_| has_lost_files))?;
-        Some(Move { from, to })
+        (same_host_fits && has_lost_files).then_some(from)
     }
 }

@@ -60,16 +60,6 @@ impl VolumeSet {
         endpoint: Option<Endpoint>,
     ) -> Option<Directive> {
         let own = self.copy_on(node)?;
-        let peer =
-            self.peer_of(node).filter(|peer| peer.is_allocated && !self.has_rollback()).zip(endpoint).map(
-                |(peer, endpoint)| Peer {
-                    number: peer.id.number,
-                    endpoint,
-                    is_current: peer.is_current(),
-                    is_leaving: self.moving.is_some_and(|moving| moving.from == peer.id.node),
-                    is_empty: self.is_empty_replacement(peer),
-                },
-            );
         Some(Directive {
             placement,
             is_allocated: own.is_allocated,
@@ -78,7 +68,24 @@ impl VolumeSet {
             is_rolled_back: own.is_rolled_back,
             initializes: !self.is_initialized && self.copies.first().is_some_and(|first| first.id == own.id),
             is_single: self.single_copy().is_some(),
-            peer,
+            peer: endpoint.and_then(|endpoint| self.connectable_peer(node, endpoint)),
+        })
+    }
+
+    /// The other copy, if the one on `node` may connect to it.
+    fn connectable_peer(&self, node: NodeId, endpoint: Endpoint) -> Option<Peer> {
+        let peer = self.peer_of(node)?;
+        // V11: after a rollback, DRBD would not copy all blocks that differ.
+        if !peer.is_allocated || self.has_rollback() {
+            return None;
+        }
+
+        Some(Peer {
+            number: peer.id.number,
+            endpoint,
+            is_current: peer.is_current(),
+            is_leaving: self.moving.is_some_and(|moving| moving.from == peer.id.node),
+            is_empty: self.is_empty_replacement(peer),
         })
     }
 }
@@ -111,42 +118,74 @@ pub enum Step {
 #[must_use]
 pub fn next_step(directive: &Directive, seen: &Observation) -> Option<Step> {
     if seen.link == Link::Unconfigured {
-        return (directive.is_allocated && !directive.is_rolled_back).then_some(Step::Attach);
+        let may_attach = directive.is_allocated && !directive.is_rolled_back;
+        return may_attach.then_some(Step::Attach);
     }
+
     if seen.is_primary && seen.holder.is_none() {
-        // DRBD makes any copy `UpToDate` that connects to a secondary without a disk.
-        let is_exposed = seen.disk == Disk::Diskless && seen.link != Link::StandAlone;
-        let release = if is_exposed { Step::Disconnect } else { Step::Demote };
-        return Some(if seen.is_suspended { Step::Abandon } else { release });
+        return Some(step_to_release(seen));
     }
+
     if seen.disk == Disk::Diskless {
         // A primary without a disk reads and writes through its peer until the service has moved there.
-        return (!seen.is_primary).then_some(Step::Down);
+        return if seen.is_primary { None } else { Some(Step::Down) };
     }
+
     if (seen.is_rolled_back || directive.is_rolled_back) && !seen.is_primary {
         // V11: it stays attached until the record has the rollback. After an accepted loss, it is attached again with its own mark.
-        return (directive.is_rolled_back || directive.is_forced).then_some(Step::Down);
+        let may_detach = directive.is_rolled_back || directive.is_forced;
+        return may_detach.then_some(Step::Down);
     }
+
     if directive.is_single && directive.initializes && seen.disk == Disk::Inconsistent {
         return Some(Step::InitializeAlone);
     }
-    let drops_peer = seen.is_primary && seen.disk == Disk::UpToDate;
-    let peer = directive.peer.filter(|peer| !(peer.is_leaving && drops_peer));
-    if seen.link == Link::StandAlone {
-        let discard = |peer: Peer| peer.is_current && !directive.is_current && !seen.is_primary;
-        // V9: DRBD makes any copy `UpToDate` that connects to an empty one.
-        let may_be_source = is_complete::<Sound>(directive.is_forced, seen);
-        return peer
-            .filter(|peer| seen.disk != Disk::Unknown && (may_be_source || !peer.is_empty))
-            .map(|peer| Step::Connect { discard: discard(peer) });
+
+    step_of_connection(directive, seen)
+}
+
+/// The next step of a primary whose mount holder has ended.
+fn step_to_release(seen: &Observation) -> Step {
+    if seen.is_suspended {
+        Step::Abandon
+    } else if seen.disk == Disk::Diskless && seen.link != Link::StandAlone {
+        // V5: DRBD makes any copy `UpToDate` that connects to a secondary without a disk.
+        Step::Disconnect
+    } else {
+        Step::Demote
     }
-    if peer.is_none_or(|peer| seen.peer_number != Some(peer.number)) {
+}
+
+/// The next step of an attached copy towards a connection with its peer, and with no other copy.
+fn step_of_connection(directive: &Directive, seen: &Observation) -> Option<Step> {
+    // V9: only a stale copy is replaced, so the primary disconnects from a leaving peer in order to exclude it.
+    let can_write_alone = seen.is_primary && seen.disk == Disk::UpToDate;
+    let wanted_peer = directive.peer.filter(|peer| !(peer.is_leaving && can_write_alone));
+
+    if seen.link == Link::StandAlone {
+        let peer = wanted_peer?;
+        if seen.disk == Disk::Unknown {
+            return None;
+        }
+        // V9: DRBD makes any copy `UpToDate` that connects to an empty one.
+        if peer.is_empty && !is_complete::<Sound>(directive.is_forced, seen) {
+            return None;
+        }
+
+        // V7: only a stale secondary gives up its changes, and only for those of a current copy.
+        let discard = peer.is_current && !directive.is_current && !seen.is_primary;
+        return Some(Step::Connect { discard });
+    }
+
+    let has_wanted_peer = wanted_peer.is_some_and(|peer| seen.peer_number == Some(peer.number));
+    if !has_wanted_peer {
         return Some(Step::Disconnect);
     }
-    let is_new = seen.link == Link::Connected
+
+    let are_both_new = seen.link == Link::Connected
         && seen.disk == Disk::Inconsistent
         && seen.peer_disk == Disk::Inconsistent;
-    (is_new && directive.initializes).then_some(Step::Initialize)
+    (are_both_new && directive.initializes).then_some(Step::Initialize)
 }
 
 /// V5: whether the local disk has every write that DRBD has acknowledged with it, or an operator has accepted the loss.

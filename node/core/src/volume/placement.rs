@@ -67,12 +67,11 @@ impl State {
     pub(crate) fn has_current_copy(&self, service: &Service, node: NodeId) -> bool {
         let has_volumes = !service.spec.volumes.is_empty()
             || service.fallback().is_some_and(|old| !old.spec.volumes.is_empty());
-        !has_volumes
-            || self
-                .volumes
-                .sets
-                .get(&service.spec.name)
-                .is_some_and(|set| set.allows_placement::<Sound>(node))
+        if !has_volumes {
+            return true;
+        }
+
+        self.volumes.sets.get(&service.spec.name).is_some_and(|set| set.allows_placement::<Sound>(node))
     }
 
     /// The reason why a service cannot start on a node now, because of its volumes or snapshots.
@@ -81,6 +80,7 @@ impl State {
         if spec.volumes.is_empty() {
             return spec.snapshots().find_map(|id| self.snapshot_objection(id, node.id));
         }
+
         let Some(set) = self.volumes.sets.get(&spec.name) else {
             return lasting(
                 "has no copy of the volumes, because the cluster has reached its limit of volumes",
@@ -89,6 +89,7 @@ impl State {
         if set.copies.is_empty() {
             return self.creation_objection(&spec.name, set, node);
         }
+
         let Some(copy) = set.copy_on(node.id) else { return lasting("has no copy of the volumes") };
         if !set.is_initialized {
             return self.initialization_objection(set, copy);
@@ -96,6 +97,7 @@ impl State {
         if let Some(source) = self.import_node(&spec.name).filter(|source| *source != node.id) {
             return lasting(format!("waits for the import of the volumes on {}", self.name_of(source)));
         }
+
         self.restore_objection(spec, set, node.id)
             .or_else(|| self.addition_objection(spec, set))
             .or_else(|| self.copy_objection(spec, set, copy))
@@ -105,7 +107,9 @@ impl State {
     fn addition_objection(&self, spec: &ServiceSpec, set: &VolumeSet) -> Option<Objection> {
         let name = &set.pending_volume_of(spec)?.name;
         let cause = self.addition_obstacle(spec, set)?;
-        let is_working = |copy: &VolumeCopy| self.fresh_report(copy).is_some_and(|it| it.error.is_none());
+
+        let is_working =
+            |copy: &VolumeCopy| self.fresh_report(copy).is_some_and(|report| report.error.is_none());
         if set.copies.iter().all(is_working) {
             return pending(format!("waits for the new volume {name}: {cause}"));
         }
@@ -117,22 +121,28 @@ impl State {
 
     /// V12.
     fn restore_objection(&self, spec: &ServiceSpec, set: &VolumeSet, node: NodeId) -> Option<Objection> {
-        spec.volumes.iter().find_map(|declared| {
-            let snapshot = set.volume(&declared.name)?.snapshot?;
-            let service = &spec.name;
+        let service = &spec.name;
+
+        for declared in &spec.volumes {
             let volume = &declared.name;
-            match snapshot.restore? {
-                Restore::Unknown => lasting(format!(
-                    "has a volume whose restore may be unfinished after the recovery of the cluster; repeat it with 'musterctl \
-                     volume restore {service}/{volume}', or keep the present data with 'musterctl volume snapshot \
-                     {service}/{volume} --remove'"
-                )),
-                Restore::Requested | Restore::Begun if snapshot.node == node => None,
-                Restore::Requested | Restore::Begun => {
-                    lasting(format!("waits until a volume is restored from its snapshot on {}", self.name_of(snapshot.node)))
+            let Some(snapshot) = set.volume(volume).and_then(|volume| volume.snapshot) else { continue };
+
+            match snapshot.restore {
+                Some(Restore::Unknown) => {
+                    return lasting(format!(
+                        "has a volume whose restore may be unfinished after the recovery of the cluster; repeat it with 'musterctl \
+                         volume restore {service}/{volume}', or keep the present data with 'musterctl volume snapshot \
+                         {service}/{volume} --remove'"
+                    ));
                 }
+                Some(Restore::Requested | Restore::Begun) if snapshot.node != node => {
+                    let host = self.name_of(snapshot.node);
+                    return lasting(format!("waits until a volume is restored from its snapshot on {host}"));
+                }
+                Some(Restore::Requested | Restore::Begun) | None => {}
             }
-        })
+        }
+        None
     }
 
     fn creation_objection(&self, service: &ServiceName, set: &VolumeSet, node: &Node) -> Option<Objection> {
@@ -140,17 +150,29 @@ impl State {
         if choice.awaits_reports() {
             return pending("waits until all hosts have reported their volume pools");
         }
-        if let Some(why) = self.unrecorded_data(service).filter(|_| self.import_node(service).is_none()) {
+
+        // V10: without an import, no empty volume is created while a pool may hold the data.
+        let import_node = self.import_node(service);
+        if import_node.is_none()
+            && let Some(why) = self.unrecorded_data(service)
+        {
             return lasting(why);
         }
-        let other = match self.import_node(service) {
+
+        if let Some(why) = choice.objection(node) {
+            return lasting(why);
+        }
+        if let Some(why) = self.volumes.pools.keys().find_map(|partner| choice.mismatch(node.id, *partner)) {
+            return lasting(why);
+        }
+
+        // This node could store a copy, so the cause is another host.
+        match import_node {
             Some(source) if source != node.id => {
-                format!("needs {}, which has the data to import", self.name_of(source))
+                lasting(format!("needs {}, which has the data to import", self.name_of(source)))
             }
-            Some(_) | None => "needs a second host that can store a copy of the volumes".to_owned(),
-        };
-        let mismatch = || self.volumes.pools.keys().find_map(|partner| choice.mismatch(node.id, *partner));
-        lasting(choice.objection(node).or_else(mismatch).unwrap_or(other))
+            Some(_) | None => lasting("needs a second host that can store a copy of the volumes"),
+        }
     }
 
     fn initialization_objection(&self, set: &VolumeSet, own: &VolumeCopy) -> Option<Objection> {
@@ -159,11 +181,13 @@ impl State {
                 return lasting(format!("waits for the new copy on {}: {error}", self.name_of(copy.id.node)));
             }
         }
+
         let Some(peer) = set.peer_of(own.id.node).map(|peer| peer.id.node) else {
             return pending("is creating the volumes");
         };
         let other = self.name_of(peer);
         let port = set.port();
+
         if self.session_of(peer).is_none() {
             lasting(format!("waits for {other}, which is lost, to create its copy of the volumes"))
         } else if self.fresh_report(own).is_some_and(|report| report.seen.link == Link::Connecting) {
@@ -196,14 +220,11 @@ impl State {
             ));
         }
 
-        let Some(report) = self.fresh_report(copy) else {
-            return self
-                .session_of(node)
-                .and_then(|_| pending("has not reported its copy of the volumes yet"));
-        };
+        let Some(report) = self.fresh_report(copy) else { return self.missing_report_objection(node) };
         if is_complete::<Sound>(set.forced == Some(node), &report.seen) {
             return None;
         }
+
         let why = format!("cannot promote the volumes: {}", why_incomplete(&report.seen));
         match (&report.error, report.seen.disk) {
             (Some(error), _) => lasting(format!("{why}: {error}")),
@@ -215,22 +236,37 @@ impl State {
         }
     }
 
+    /// The objection to a current copy without a fresh report. There is none if its node has no session.
+    fn missing_report_objection(&self, node: NodeId) -> Option<Objection> {
+        if self.session_of(node).is_some() {
+            pending("has not reported its copy of the volumes yet")
+        } else {
+            None
+        }
+    }
+
+    /// V1, V5: the reason why a copy cannot be promoted.
     fn copy_objection(&self, spec: &ServiceSpec, set: &VolumeSet, copy: &VolumeCopy) -> Option<Objection> {
         let node = copy.id.node;
         let service = &spec.name;
         let Some(peer) = set.peer_of(node) else { return self.single_copy_objection(service, set, copy) };
+
         let name = self.name_of(node);
         let other = self.name_of(peer.id.node);
+        let peer_is_lost = self.session_of(peer.id.node).is_none();
         let remedy =
             format!("if {other} is lost for good, see 'musterctl volume promote {service} --node {name}'");
+
         let report = self.fresh_report(copy);
         if report.is_some_and(|report| report.seen.disk == Disk::Inconsistent) {
             return lasting(format!("has an incomplete copy of the volumes, which needs the one on {other}"));
         }
+
+        // V11: the copies never connect again, so only an operator can help if neither can be promoted.
         let can_serve = |copy: &VolumeCopy| {
             let is_forced = set.forced == Some(copy.id.node);
             copy.is_current()
-                && self.fresh_report(copy).is_none_or(|it| is_complete::<Sound>(is_forced, &it.seen))
+                && self.fresh_report(copy).is_none_or(|report| is_complete::<Sound>(is_forced, &report.seen))
         };
         if set.has_rollback() && !set.copies.iter().any(can_serve) {
             return lasting(format!(
@@ -238,7 +274,7 @@ impl State {
                  see 'musterctl volume promote {service} --node {name}'"
             ));
         }
-        let peer_is_lost = self.session_of(peer.id.node).is_none();
+
         if !copy.is_current() {
             let why = if peer.is_current() {
                 format!("has a stale copy of the volumes: only the one on {other} is current")
@@ -247,26 +283,29 @@ impl State {
                     "has a copy of the volumes that must be compared with the one on {other} after the recovery"
                 )
             };
-            return match report.and_then(|report| report.error.as_ref()) {
-                _ if peer_is_lost => lasting(format!("{why}; {remedy}")),
-                Some(error) => lasting(format!("{why}: {error}")),
-                None if peer.is_current() || report.is_some_and(|it| it.seen.link == Link::StandAlone) => {
-                    lasting(why)
-                }
-                None => pending(why),
-            };
+            if peer_is_lost {
+                return lasting(format!("{why}; {remedy}"));
+            }
+            if let Some(error) = report.and_then(|report| report.error.as_ref()) {
+                return lasting(format!("{why}: {error}"));
+            }
+
+            // V10: the comparison needs no operator, as long as DRBD tries to connect.
+            let is_stand_alone = report.is_some_and(|report| report.seen.link == Link::StandAlone);
+            return if peer.is_current() || is_stand_alone { lasting(why) } else { pending(why) };
         }
-        let Some(report) = report else {
-            return self
-                .session_of(node)
-                .and_then(|_| pending("has not reported its copy of the volumes yet"));
-        };
+
+        let Some(report) = report else { return self.missing_report_objection(node) };
         if is_complete::<Sound>(set.forced == Some(node), &report.seen) {
-            let waits = spec.waits_for_both_copies() && set.waits_for_peer(node) && peer_is_lost;
-            return waits
-                .then(|| format!("waits for the copy on {other}, because of when_alone = \"wait\"; {remedy}"))
-                .and_then(lasting);
+            // V3: the exclusion that a promotion without the peer needs would be refused.
+            if spec.waits_for_both_copies() && set.waits_for_peer(node) && peer_is_lost {
+                return lasting(format!(
+                    "waits for the copy on {other}, because of when_alone = \"wait\"; {remedy}"
+                ));
+            }
+            return None;
         }
+
         let why = format!("cannot promote the volumes: {}", why_incomplete(&report.seen));
         match (&report.error, report.seen.disk) {
             (_, Disk::Consistent | Disk::Outdated) if set.is_empty_replacement(peer) => lasting(format!(
@@ -292,12 +331,17 @@ impl State {
         if set.volume(&id.volume).and_then(|volume| volume.snapshot?.restore).is_some() {
             return pending(format!("waits until the volume {id} is restored"));
         }
-        let report =
-            set.copy_on(node).filter(|copy| copy.is_current()).and_then(|copy| self.fresh_report(copy));
+
+        let current_copy = set.copy_on(node).filter(|copy| copy.is_current());
+        let report = current_copy.and_then(|copy| self.fresh_report(copy));
         if report.is_none_or(|report| report.seen.disk != Disk::UpToDate) {
             return lasting(format!("has no current copy of the volume {id}"));
         }
-        let primary = self.volume_placement(&id.service).filter(|placement| placement.node != node)?;
+
+        let primary = self.volume_placement(&id.service)?;
+        if primary.node == node {
+            return None;
+        }
         lasting(format!(
             "has the secondary copy of the volume {id}, whose snapshots are taken on {}",
             self.name_of(primary.node)

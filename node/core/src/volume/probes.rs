@@ -13,9 +13,10 @@ impl State {
     /// The kind and the cause of a failed probe that leaves the volumes without redundancy.
     #[must_use]
     pub fn failed_copy_probe(&self, service: &ServiceName, node: NodeId) -> Option<(&'static str, &str)> {
-        NEEDED
-            .into_iter()
-            .find_map(|kind| Some((kind, self.probe(node, &Probe::of(kind, service))?.failure()?)))
+        NEEDED.into_iter().find_map(|kind| {
+            let cause = self.probe(node, &Probe::of(kind, service))?.failure()?;
+            Some((kind, cause))
+        })
     }
 
     /// Whether the hosts of both copies have recently passed their probes.
@@ -29,18 +30,24 @@ impl State {
     #[must_use]
     pub fn may_give_up_disk(&self, service: &ServiceName, node: NodeId) -> bool {
         let Some(set) = self.volumes.sets.get(service) else { return false };
-        let is_placed =
-            self.volume_placement(service).is_some_and(|it| it.node == node && it.phase == Phase::Active);
-        // The copies are connected, so a failed probe of new connections must not keep the service on a broken disk.
+        let is_placed = self
+            .volume_placement(service)
+            .is_some_and(|placement| placement.node == node && placement.phase == Phase::Active);
+
         let can_take_over = |peer: NodeId| {
-            self.nodes.get(&peer).is_some_and(|it| !it.cordoned && !it.maintenance && it.drain.is_none())
-                && self.failed_probes(peer, service).all(|(probe, _)| probe.kind == kind::DRBD)
+            let is_open = self
+                .nodes
+                .get(&peer)
+                .is_some_and(|host| !host.cordoned && !host.maintenance && host.drain.is_none());
+            // The copies are connected, so a failed probe of new connections must not keep the service on a broken disk.
+            is_open && self.failed_probes(peer, service).all(|(probe, _)| probe.kind == kind::DRBD)
         };
+
         self.has_features(features::LEVEL_15_PROBES)
             && is_placed
             && !self.is_held()
             && self.pause.is_none()
-            && self.nodes.get(&node).is_some_and(|it| !it.maintenance)
+            && self.nodes.get(&node).is_some_and(|host| !host.maintenance)
             && set.moving.is_none()
             && self.missing_redundancy(set).is_none()
             && set.peer_of(node).is_some_and(|peer| can_take_over(peer.id.node))

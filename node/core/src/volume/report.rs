@@ -50,10 +50,8 @@ impl DataHistory {
     /// Whether it has every acknowledged write that the other copy has.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
-        self.is_consistent
-            && (!other.is_consistent
-                || self.current == other.current
-                || self.earlier.contains(&other.current))
+        let has_generation_of_other = self.current == other.current || self.earlier.contains(&other.current);
+        self.is_consistent && (!other.is_consistent || has_generation_of_other)
     }
 }
 
@@ -79,7 +77,9 @@ impl Pool {
         let mut texts = self.error.iter().chain(&self.undeleted).chain(&self.unknown).chain([&self.location]);
         let is_valid =
             |history: &DataHistory| history.earlier.len() <= 3 && self.unknown.contains(&history.name);
-        self.unknown.len().max(self.histories.len()) <= MAX_UNKNOWN
+
+        self.unknown.len() <= MAX_UNKNOWN
+            && self.histories.len() <= MAX_UNKNOWN
             && self.histories.iter().all(is_valid)
             && texts.all(|text| text.len() <= MAX_MESSAGE_BYTES)
     }
@@ -194,8 +194,11 @@ impl CopyReport {
     #[must_use]
     pub fn is_within_limits(&self) -> bool {
         let snapshots = self.volumes.iter().flat_map(|volume| volume.snapshot.iter().chain(&volume.kept));
-        let mut texts =
-            snapshots.map(|snapshot| snapshot.result.as_ref().unwrap_or_else(|why| why)).chain(&self.error);
+        let snapshot_texts = snapshots.map(|snapshot| match &snapshot.result {
+            Ok(text) | Err(text) => text,
+        });
+        let mut texts = snapshot_texts.chain(&self.error);
+
         self.volumes.len() <= MAX_VOLUMES && texts.all(|text| text.len() <= MAX_MESSAGE_BYTES)
     }
 
@@ -247,7 +250,8 @@ impl Usage {
     /// The used share, rounded up as by `df`.
     #[must_use]
     pub fn percent(self) -> u64 {
-        self.used_bytes.saturating_mul(100).div_ceil(self.used_bytes.saturating_add(self.free_bytes).max(1))
+        let total_bytes = self.used_bytes.saturating_add(self.free_bytes).max(1);
+        self.used_bytes.saturating_mul(100).div_ceil(total_bytes)
     }
 }
 

@@ -36,7 +36,8 @@ impl VolumeSet {
     /// The volumes with their DRBD minors.
     pub fn minors(&self) -> impl Iterator<Item = (u32, &Volume)> {
         let per_set = u32::try_from(MAX_VOLUMES).unwrap_or(u32::MAX);
-        (FIRST_MINOR + u32::from(self.index) * per_set..).zip(&self.volumes)
+        let first = FIRST_MINOR + u32::from(self.index) * per_set;
+        (first..).zip(&self.volumes)
     }
 
     /// The volume of that name.
@@ -71,16 +72,19 @@ impl VolumeSet {
     /// V12: the node that has to finish a restore before the service can start anywhere else.
     #[must_use]
     pub fn restoring_node(&self) -> Option<NodeId> {
-        self.volumes
-            .iter()
-            .find_map(|volume| volume.snapshot.filter(|it| it.restore.is_some()))
-            .map(|it| it.node)
+        let mut snapshots = self.volumes.iter().filter_map(|volume| volume.snapshot);
+        snapshots.find(|snapshot| snapshot.restore.is_some()).map(|snapshot| snapshot.node)
     }
 
     /// Forgets the restores of the snapshots that are not on this node.
     fn cancel_restores(&mut self, except: NodeId) {
-        let snapshots = self.volumes.iter_mut().filter_map(|volume| volume.snapshot.as_mut());
-        snapshots.filter(|snapshot| snapshot.node != except).for_each(|snapshot| snapshot.restore = None);
+        for volume in &mut self.volumes {
+            if let Some(snapshot) = &mut volume.snapshot
+                && snapshot.node != except
+            {
+                snapshot.restore = None;
+            }
+        }
     }
 
     /// V13: the request for a snapshot of this copy, unless the copy is newer.
@@ -157,6 +161,7 @@ impl VolumeSet {
         if waits && self.waits_for_peer(node) {
             return Err(Denied::Waits);
         }
+
         self.keep_only(node, now);
         Ok(())
     }
@@ -164,21 +169,36 @@ impl VolumeSet {
     /// Overrides V1, V5 and V11 for the copy on `node`.
     pub fn accept_loss<R: Rules>(&mut self, node: NodeId, now: Timestamp) {
         if self.copy_on(node).is_some_and(|copy| copy.is_rolled_back) {
+            // V11: DRBD does not know in which blocks the copies differ, so the other one is replaced instead.
             for copy in &mut self.copies {
-                (copy.mark, copy.is_rolled_back) = (0, copy.id.node != node && R::ROLLBACK_SEPARATES);
+                copy.mark = 0;
+                copy.is_rolled_back = copy.id.node != node && R::ROLLBACK_SEPARATES;
             }
         }
+
         self.keep_only(node, now);
         self.cancel_restores(node);
         self.forced = Some(node);
         self.moving = None;
     }
 
+    /// Makes the copy on `node` the only current one, and begins a new epoch, in which earlier reports do not count (V4).
     pub(crate) fn keep_only(&mut self, node: NodeId, now: Timestamp) {
         for copy in &mut self.copies {
-            copy.stale_since = (copy.id.node != node).then(|| copy.stale_since.unwrap_or(now));
+            if copy.id.node == node {
+                copy.stale_since = None;
+            } else if copy.is_current() {
+                copy.stale_since = Some(now);
+            }
         }
         self.epoch = self.epoch.saturating_add(1);
+    }
+
+    fn make_all_current(&mut self) {
+        for copy in &mut self.copies {
+            copy.stale_since = None;
+        }
+        self.is_initialized = true;
     }
 
     /// V4: updates the current copies from a report of the copy on `node`. `is_placed`: its holder is the current placement.
@@ -186,39 +206,54 @@ impl VolumeSet {
         let Some(own) = self.copy_on(node) else { return };
         let is_current = own.is_current();
         let seen = report.seen;
+
+        // V4: the observation may precede an exclusion or a replacement.
         if report.epoch != self.epoch && R::REPORT_NEEDS_EPOCH {
             return;
         }
         if seen.is_rolled_back {
-            return self.note_rollback(node, now);
+            self.note_rollback(node, now);
+            return;
         }
+        // V5: an accepted loss ends with the promotion, so that it does not cover later writes.
         if self.forced == Some(node) && seen.is_primary {
             self.forced = None;
         }
 
-        let Some(peer) = self.peer_of(node) else { return self.observe_single_copy::<R>(seen.disk) };
-        let peer_id = peer.id;
-        let peer_is_current = peer.is_current();
-        let peer_agrees =
-            peer.report.as_ref().is_some_and(|it| it.epoch == self.epoch && it.seen.is_in_sync());
-        if seen.peer_number != Some(peer_id.number) && R::REPORT_NEEDS_PEER_NUMBER {
+        let Some(peer) = self.peer_of(node) else {
+            self.observe_single_copy::<R>(seen.disk);
+            return;
+        };
+        // V9: a connection to a replaced copy says nothing about its replacement.
+        if seen.peer_number != Some(peer.id.number) && R::REPORT_NEEDS_PEER_NUMBER {
             return;
         }
+        let peer_node = peer.id.node;
+        let peer_is_current = peer.is_current();
+
         // V10: without a current copy, DRBD's own comparison decides. One host alone may have missed the loss of the connection.
+        let peer_agrees = peer
+            .report
+            .as_ref()
+            .is_some_and(|peer_report| peer_report.epoch == self.epoch && peer_report.seen.is_in_sync());
         let is_compared = !peer_is_current && (peer_agrees || !R::COMPARISON_NEEDS_BOTH);
         if seen.is_in_sync() && (is_current || is_compared) && !self.has_rollback() {
-            self.copies.iter_mut().for_each(|copy| copy.stale_since = None);
-            self.is_initialized = true;
+            self.make_all_current();
             self.forced = None;
-        } else if is_placed && seen.is_primary && is_current {
-            // DRBD continues without its handler in these two cases. V5 keeps them safe; the record only improves placement.
-            if peer_is_current && seen.disk == Disk::UpToDate && seen.peer_disk.is_behind() {
-                self.keep_only(node, now);
-            } else if seen.disk == Disk::Diskless
+            return;
+        }
+
+        // DRBD continues without its handler in these two cases. V5 keeps them safe; the record only improves placement.
+        if is_placed && seen.is_primary && is_current {
+            let writes_without_peer = seen.disk == Disk::UpToDate && seen.peer_disk.is_behind();
+            let writes_through_peer = seen.disk == Disk::Diskless
                 && seen.link == Link::Connected
-                && seen.peer_disk == Disk::UpToDate
-            {
-                self.keep_only(peer_id.node, now);
+                && seen.peer_disk == Disk::UpToDate;
+
+            if peer_is_current && writes_without_peer {
+                self.keep_only(node, now);
+            } else if writes_through_peer {
+                self.keep_only(peer_node, now);
             }
         }
     }
@@ -227,16 +262,22 @@ impl VolumeSet {
     fn observe_single_copy<R: Rules>(&mut self, disk: Disk) {
         let is_new = !self.is_initialized;
         if disk == Disk::UpToDate && (is_new || !R::DISTRUSTS_SINGLE_COPY) {
-            self.copies.iter_mut().for_each(|copy| copy.stale_since = None);
-            self.is_initialized = true;
+            self.make_all_current();
         }
     }
 
-    /// V11. The host of a forced copy has yet to attach it again.
+    /// V11: makes a copy whose disk was rolled back stale, and keeps it from connecting.
     fn note_rollback(&mut self, node: NodeId, now: Timestamp) {
+        // The host of a forced copy has yet to attach it again.
+        if self.forced == Some(node) {
+            return;
+        }
         let own = self.copies.iter_mut().find(|copy| copy.id.node == node && !copy.is_rolled_back);
-        let Some(own) = own.filter(|_| self.forced != Some(node)) else { return };
-        (own.is_rolled_back, own.stale_since) = (true, own.stale_since.or(Some(now)));
+        let Some(own) = own else { return };
+
+        own.is_rolled_back = true;
+        own.stale_since.get_or_insert(now);
+
         self.moving = None;
         self.verifying = None;
         self.epoch = self.epoch.saturating_add(1);
@@ -252,7 +293,9 @@ impl VolumeSet {
         is_placed: bool,
         name: &VolumeName,
     ) -> Result<(), Denied> {
-        let (own, volume) = self.copy_on(node).zip(self.volume(name)).ok_or(Denied::NoCopy)?;
+        let own = self.copy_on(node).ok_or(Denied::NoCopy)?;
+        let volume = self.volume(name).ok_or(Denied::NoCopy)?;
+
         if volume.is_formatted && R::FORMATS_ONCE {
             Err(Denied::Formatted)
         } else if !is_placed {
@@ -269,7 +312,9 @@ impl VolumeSet {
     /// # Errors
     /// If it may be the only one that has all acknowledged writes.
     pub fn may_replace<R: Rules>(&self, from: NodeId) -> Result<(), Denied> {
-        let (old, source) = self.copy_on(from).zip(self.peer_of(from)).ok_or(Denied::NoCopy)?;
+        let old = self.copy_on(from).ok_or(Denied::NoCopy)?;
+        let source = self.peer_of(from).ok_or(Denied::NoCopy)?;
+
         if old.is_current() && R::REPLACES_ONLY_STALE {
             Err(Denied::Current)
         } else if self.is_initialized && !source.is_current() {
@@ -285,14 +330,22 @@ impl VolumeSet {
     /// See [`Self::may_replace`].
     pub fn replace<R: Rules>(&mut self, from: NodeId, new: CopyId, now: Timestamp) -> Result<(), Denied> {
         self.may_replace::<R>(from)?;
+
         for copy in self.copies.iter_mut().filter(|copy| copy.id.node == from) {
             self.retired.push(copy.id);
             *copy = VolumeCopy::new(new, now);
-            copy.stale_since.take_if(|_| !R::REPLACEMENT_IS_STALE);
+            if !R::REPLACEMENT_IS_STALE {
+                copy.stale_since = None;
+            }
         }
+
+        // A snapshot is deleted with its copy.
         for volume in &mut self.volumes {
-            volume.snapshot.take_if(|snapshot| snapshot.node == from);
+            if volume.snapshot.is_some_and(|snapshot| snapshot.node == from) {
+                volume.snapshot = None;
+            }
         }
+
         self.moving = None;
         self.verifying = None;
         self.verified = None;
@@ -324,11 +377,13 @@ impl VolumeSet {
         if self.copies.is_empty() || !R::RECOVERY_DISTRUSTS {
             return;
         }
+
         for copy in &mut self.copies {
             copy.stale_since = Some(now);
             copy.is_allocated = true;
             copy.report = None;
         }
+
         for volume in &mut self.volumes {
             if volume.pending_since.is_some() {
                 // V17: it may have been in use since the backup. With another time, hosts refuse the files that they have.
@@ -336,10 +391,14 @@ impl VolumeSet {
             } else {
                 volume.is_formatted = true;
             }
+
+            if let Some(snapshot) = &mut volume.snapshot
+                && snapshot.restore.is_some()
+            {
+                snapshot.restore = Some(Restore::Unknown);
+            }
         }
-        for snapshot in self.volumes.iter_mut().filter_map(|volume| volume.snapshot.as_mut()) {
-            snapshot.restore = snapshot.restore.map(|_| Restore::Unknown);
-        }
+
         self.is_initialized = true;
         self.forced = None;
         self.moving = None;

@@ -48,19 +48,25 @@ impl State {
     /// Whether a job or an import may still use an entry of [`root`]. The state must have been read after the entry was seen.
     #[must_use]
     pub fn needs_staged_files(&self, name: &str) -> bool {
-        let parts =
-            name.split_once('+').and_then(|(service, data)| Some((ServiceName::new(service).ok()?, data)));
-        // Muster has not created such an entry.
-        let Some((service, data)) = parts else { return true };
+        // Muster has not created an entry with another form of name, and so does not delete it.
+        let Some((service, data)) = name.split_once('+') else { return true };
+        let Ok(service) = ServiceName::new(service) else { return true };
+
+        if data == TEST && self.has_placed_restore_test(&service) {
+            return true;
+        }
+
+        let restore = self.data_backups.restores.get(&service);
+        if restore.is_some_and(|restore| restore.data == data && restore.stage.is_running()) {
+            return true;
+        }
+
+        self.volumes.imports.values().any(|import| import.source.split('/').any(|part| part == name))
+    }
+
+    fn has_placed_restore_test(&self, service: &ServiceName) -> bool {
         let jobs = self.data_backups.jobs.iter();
-        let mut tests = jobs.filter(|(_, (owner, kind))| *owner == service && *kind == JobKind::Test);
-        (data == TEST
-            && tests.any(|(job, _)| self.slots_of(job).any(|(_, slot)| !slot.placements.is_empty())))
-            || self
-                .data_backups
-                .restores
-                .get(&service)
-                .is_some_and(|it| it.data == data && it.stage.is_running())
-            || self.volumes.imports.values().any(|import| import.source.split('/').any(|part| part == name))
+        let mut tests = jobs.filter(|(_, (owner, kind))| owner == service && *kind == JobKind::Test);
+        tests.any(|(job, _)| self.slots_of(job).any(|(_, slot)| !slot.placements.is_empty()))
     }
 }

@@ -20,7 +20,10 @@ impl Found<'_> {
     }
 
     fn covers(&self, other: &Self) -> bool {
-        self.history().zip(other.history()).is_some_and(|(own, other)| own.covers(other))
+        match (self.history(), other.history()) {
+            (Some(own), Some(other)) => own.covers(other),
+            _ => false,
+        }
     }
 
     fn minor(&self) -> Option<&str> {
@@ -36,27 +39,32 @@ fn newest<'f, 'a>(found: &'f [Found<'a>]) -> Option<&'f Found<'a>> {
 /// Whether a pool's entry, `muster_CLUSTER_NUMBER_MINOR_data.SERVICE`, holds data of this service. A shortened name, which has
 /// dots for its separators and ends in `+DIGEST`, is compared by its start.
 fn may_be_copy_of(entry: &str, cluster: ClusterId, service: &ServiceName) -> bool {
-    let fields = entry.strip_prefix(&format!("muster_{:.8}_", cluster.to_string()));
-    fields.and_then(|fields| fields.split_once("_data.")).is_some_and(|(_, label)| {
-        match label.split_once('+') {
-            Some((start, _)) => service.as_str().replace(['-', '_'], ".").starts_with(start),
-            None => label == service.as_str(),
-        }
-    })
+    let prefix = format!("muster_{:.8}_", cluster.to_string());
+    let Some(fields) = entry.strip_prefix(&prefix) else { return false };
+    let Some((_, label)) = fields.split_once("_data.") else { return false };
+
+    match label.split_once('+') {
+        Some((start, _digest)) => service.as_str().replace(['-', '_'], ".").starts_with(start),
+        None => label == service.as_str(),
+    }
 }
 
 impl State {
     /// The unknown copies of a service's first volume. Its other volumes have the same history.
     fn unknown_copies(&self, service: &ServiceName) -> Vec<Found<'_>> {
         let Some(cluster) = self.cluster.as_ref().map(|cluster| cluster.id) else { return Vec::new() };
-        let entries =
-            self.volumes.pools.iter().flat_map(|(node, pool)| {
-                pool.unknown.iter().map(move |name| Found { node: *node, pool, name })
-            });
-        let mut found: Vec<Found<'_>> =
-            entries.filter(|it| may_be_copy_of(it.name, cluster, service)).collect();
-        let first = found.iter().map(Found::minor).min().flatten().map(str::to_owned);
-        found.retain(|copy| copy.minor() == first.as_deref());
+
+        let mut found = Vec::new();
+        for (node, pool) in &self.volumes.pools {
+            for name in &pool.unknown {
+                if may_be_copy_of(name, cluster, service) {
+                    found.push(Found { node: *node, pool, name });
+                }
+            }
+        }
+
+        let first_minor = found.iter().map(Found::minor).min().flatten().map(str::to_owned);
+        found.retain(|copy| copy.minor() == first_minor.as_deref());
         found
     }
 
@@ -68,42 +76,57 @@ impl State {
     /// recovered from.
     pub(super) fn unrecorded_data(&self, service: &ServiceName) -> Option<String> {
         let found = self.unknown_copies(service);
-        let places = || found.iter().map(|copy| self.place_of_copy(copy)).collect::<Vec<_>>().join(" and ");
+        let why = if found.is_empty() {
+            self.describe_unlisted_entries()?
+        } else {
+            self.describe_unknown_copies(&found)
+        };
+        Some(format!("does not create empty volumes, because {why}"))
+    }
+
+    /// A pool's report lists only its first unknown entries. After a recovery, a full list therefore rules out no data.
+    fn describe_unlisted_entries(&self) -> Option<String> {
+        let is_recovered = self.restore.as_ref().is_some_and(|restore| !restore.is_copy);
+        if !is_recovered {
+            return None;
+        }
+
+        let (node, pool) = self.volumes.pools.iter().find(|(_, pool)| pool.unknown.len() >= MAX_UNKNOWN)?;
+        Some(format!(
+            "the pool {} on {} has too many unknown entries to rule out that it holds their data; delete those that are \
+             not needed",
+            pool.location,
+            self.name_of(*node)
+        ))
+    }
+
+    /// Names the unknown copies, and says how to choose among them.
+    fn describe_unknown_copies(&self, found: &[Found<'_>]) -> String {
+        let places = found.iter().map(|copy| self.place_of_copy(copy)).collect::<Vec<_>>().join(" and ");
         let down = self.nodes.values().find(|node| node.session.is_none() && node.role != Role::Witness);
-        let why = match (found.len(), down, newest(&found)) {
-            (0, ..) => {
-                self.restore.as_ref().filter(|restore| !restore.is_copy)?;
-                let (node, pool) =
-                    self.volumes.pools.iter().find(|(_, it)| it.unknown.len() >= MAX_UNKNOWN)?;
-                format!(
-                    "the pool {} on {} has too many unknown entries to rule out that it holds their data; delete those that are \
-                     not needed",
-                    pool.location,
-                    self.name_of(*node)
-                )
-            }
-            (_, Some(down), _) => format!(
-                "their data may be in {}; start {} first, because it may have a newer copy",
-                places(),
+
+        if let Some(down) = down {
+            format!(
+                "their data may be in {places}; start {} first, because it may have a newer copy",
                 down.name
-            ),
-            (1, ..) => format!(
-                "their data may be in {}; the other copy was not found and may be newer. Only if that one is lost for good, mount \
-                 this one and {IMPORT}; delete it if it is not needed",
-                places()
-            ),
-            (_, _, Some(newest)) => format!(
+            )
+        } else if found.len() == 1 {
+            format!(
+                "their data may be in {places}; the other copy was not found and may be newer. Only if that one is lost for good, mount \
+                 this one and {IMPORT}; delete it if it is not needed"
+            )
+        } else if let Some(newest) = newest(found) {
+            format!(
                 "the pools have copies of their data, of which {} has all writes; to keep the data, mount that one and {IMPORT}, \
                  otherwise delete all copies",
                 self.place_of_copy(newest)
-            ),
-            (_, _, None) => format!(
-                "their data may be in {}, and DRBD's metadata does not show which is newer; compare their files, then {IMPORT} \
-                 for the right one",
-                places()
-            ),
-        };
-        Some(format!("does not create empty volumes, because {why}"))
+            )
+        } else {
+            format!(
+                "their data may be in {places}, and DRBD's metadata does not show which is newer; compare their files, then {IMPORT} \
+                 for the right one"
+            )
+        }
     }
 
     /// The place of a newer unknown copy of a service's data, if the one on `node` is stale.
@@ -111,7 +134,11 @@ impl State {
     pub fn newer_unknown_copy(&self, service: &ServiceName, node: NodeId) -> Option<String> {
         let found = self.unknown_copies(service);
         let newest = newest(&found)?;
-        let mut own = found.iter().filter(|copy| copy.node == node).peekable();
-        (own.peek().is_some() && own.all(|copy| !copy.covers(newest))).then(|| self.place_of_copy(newest))
+
+        let own: Vec<_> = found.iter().filter(|copy| copy.node == node).collect();
+        if own.is_empty() || own.iter().any(|copy| copy.covers(newest)) {
+            return None;
+        }
+        Some(self.place_of_copy(newest))
     }
 }

@@ -50,12 +50,14 @@ impl State {
 
         let mut set = set.clone();
         for volume in &mut set.volumes {
-            let is_declared = spec.volumes.iter().any(|it| it.name == volume.name);
-            if is_declared && volume.pending_since.take().is_some() {
+            let is_declared = spec.volumes.iter().any(|declared| declared.name == volume.name);
+            if is_declared && volume.pending_since.is_some() {
+                volume.pending_since = None;
                 let message = format!("volume {service}/{} was added", volume.name);
                 events.push(self.service_event(EventKind::VolumeChanged, service, message));
             }
         }
+
         // Earlier reports describe the previous resource.
         set.epoch = set.epoch.saturating_add(1);
         self.volumes.sets.insert(service.clone(), Arc::new(set));

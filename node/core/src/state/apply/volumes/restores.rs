@@ -17,7 +17,9 @@ const MAX_OBJECTIONS: usize = 3;
 impl VolumeSet {
     /// Whether each volume that the spec declares has a file system.
     fn has_data_of(&self, spec: &ServiceSpec) -> bool {
-        spec.volumes.iter().all(|declared| self.volume(&declared.name).is_some_and(|it| it.is_formatted))
+        spec.volumes
+            .iter()
+            .all(|declared| self.volume(&declared.name).is_some_and(|volume| volume.is_formatted))
     }
 }
 
@@ -35,29 +37,40 @@ impl State {
         let (spec, set) = self.declared_set(service).ok()?;
         // The previous version keeps writing while an added volume is pending.
         let is_in_use = set.has_data_of(spec) || set.pending_volume_of(spec).is_some();
-        is_in_use.then(|| format!("volumes-{}", set.history.map_or(0, |begin| begin.0)))
+        if !is_in_use {
+            return None;
+        }
+
+        let begin = set.history.map_or(0, |revision| revision.0);
+        Some(format!("volumes-{begin}"))
     }
 
     /// The host on which snapshots of a service's volumes can be taken now.
     #[must_use]
     pub fn volume_snapshot_host(&self, service: &ServiceName) -> Option<NodeId> {
         let (spec, set) = self.declared_set(service).ok()?;
-        let ids =
-            || spec.volumes.iter().map(|it| VolumeId { service: service.clone(), volume: it.name.clone() });
-        let mut nodes = set.copies.iter().map(|copy| copy.id.node);
-        nodes.find(|node| ids().all(|id| self.snapshot_objection(&id, *node).is_none()))
+        let can_take_all = |node: NodeId| {
+            spec.volumes.iter().all(|declared| {
+                let id = VolumeId { service: service.clone(), volume: declared.name.clone() };
+                self.snapshot_objection(&id, node).is_none()
+            })
+        };
+
+        set.copies.iter().map(|copy| copy.id.node).find(|node| can_take_all(*node))
     }
 
     /// The set that a restore creates, without its copies. It has the port and the minors of the present one.
     pub(crate) fn set_for_restore(&self, spec: &ServiceSpec) -> VolumeSet {
         let present = self.volumes.sets.get(&spec.name);
+
         let mut volumes: Vec<_> = spec.volumes.iter().map(new_volume).collect();
         for volume in &mut volumes {
             // The spec of a rollback can have a smaller size than the volume.
-            let grown = present.and_then(|set| set.volume(&volume.name)).map_or(0, |it| it.agreed_bytes);
+            let grown = present.and_then(|set| set.volume(&volume.name)).map_or(0, |old| old.agreed_bytes);
             volume.wanted_bytes = volume.wanted_bytes.max(grown);
             volume.agreed_bytes = volume.wanted_bytes;
         }
+
         VolumeSet::new(present.map_or(0, |set| set.index), volumes)
     }
 
@@ -65,12 +78,17 @@ impl State {
     pub(crate) fn volume_restore_objection(&self, spec: &ServiceSpec, node: NodeId) -> Option<&'static str> {
         let set = self.set_for_restore(spec);
         let choice = Choice::new(self, &spec.name, &set);
-        let hosts = self.volume_hosts(&spec.name);
         let fits = |id: &NodeId| self.nodes.get(id).is_some_and(|node| choice.objection(node).is_none());
         if !fits(&node) {
             return Some("cannot store a new copy of the volumes; see 'musterctl volume list'");
         }
-        (!hosts.contains(&node) && hosts.iter().any(fits)).then_some("has no copy of the volumes")
+
+        // The volumes stay on their hosts if one of those has the space.
+        let hosts = self.volume_hosts(&spec.name);
+        if !hosts.contains(&node) && hosts.iter().any(fits) {
+            return Some("has no copy of the volumes");
+        }
+        None
     }
 
     /// Checks that enough hosts can store the restored volumes of a service, which need not exist yet.
@@ -87,6 +105,7 @@ impl State {
                  --finish'"
             ));
         }
+
         let set = self.set_for_restore(spec);
         let choice = Choice::new(self, service, &set);
         let is_single = choice.allows_single_copy();
@@ -94,9 +113,13 @@ impl State {
         if choice.awaits_reports() || choice.ranked(None).len() >= needed {
             return Ok(());
         }
-        let objections =
-            self.nodes.values().filter_map(|it| Some(format!("; {} {}", it.name, choice.objection(it)?)));
-        let objections: String = objections.take(MAX_OBJECTIONS).collect();
+
+        let objections: String = self
+            .nodes
+            .values()
+            .filter_map(|node| choice.objection(node).map(|why| format!("; {} {why}", node.name)))
+            .take(MAX_OBJECTIONS)
+            .collect();
         let hosts = if is_single { "a host" } else { "two hosts" };
         Err(format!("a restore needs {hosts} that can store a new copy of the volumes{objections}"))
     }
@@ -112,25 +135,31 @@ impl State {
     ) -> Result<bool, String> {
         let (spec, present) = self.declared_set(service)?;
         self.check_volume_restore(spec)?;
+
         // V9: the new copies must not have the number of a copy that this entry has assigned.
         let is_number_taken = present.copies.iter().any(|copy| copy.id.number == self.revision);
         if is_number_taken || self.is_held() || self.volume_placement(service).is_some() {
             return Ok(false);
         }
+
         let mut set = self.set_for_restore(spec);
         let choice = Choice::new(self, service, &set);
         let hosts = match self.hosts_for_restore(&choice, present, node) {
+            Ok(hosts) => hosts,
+            // A host that has yet to report may still be able to store a copy.
             Err(_) if choice.awaits_reports() => return Ok(false),
-            hosts => hosts?,
+            Err(why) => return Err(why),
         };
+        set.copies = self.new_copies(&hosts);
+
         let pool = self.volume_data(spec, node).pool;
         let staged = format!("{}/{}", staging::root(&pool), staging::entry(service.as_str(), data));
-        set.copies = self.new_copies(&hosts);
         self.cancel_imports(service);
         for volume in &set.volumes {
             let id = VolumeId { service: service.clone(), volume: volume.name.clone() };
             self.volumes.imports.insert(id, Import { node, source: format!("{staged}/{}", volume.name) });
         }
+
         self.exchange_sets(service, self.with_new_history(set));
         let message =
             format!("the restored volumes of {service} are being created on {}", self.hosts_text(&hosts));
@@ -146,19 +175,27 @@ impl State {
         node: NodeId,
     ) -> Result<Vec<NodeId>, String> {
         let name = self.name_of(node);
-        if let Some(why) =
-            self.nodes.get(&node).map_or(Some("was removed".to_owned()), |it| choice.objection(it))
-        {
+        let objection = match self.nodes.get(&node) {
+            Some(host) => choice.objection(host),
+            None => Some("was removed".to_owned()),
+        };
+        if let Some(why) = objection {
             return Err(format!("the restored files are on {name}, which {why}"));
         }
+
         if choice.allows_single_copy() {
             return Ok(vec![node]);
         }
 
-        let fits =
-            |peer: &NodeId| choice.ranked(None).contains(peer) && choice.mismatch(*peer, node).is_none();
-        let previous = present.copy_on(node).and(present.peer_of(node)).map(|copy| copy.id.node);
-        let partner = previous.filter(fits).or_else(|| choice.best(node, None)).ok_or_else(|| {
+        if present.copy_on(node).is_some()
+            && let Some(peer) = present.peer_of(node).map(|copy| copy.id.node)
+            && choice.ranked(None).contains(&peer)
+            && choice.mismatch(peer, node).is_none()
+        {
+            return Ok(vec![node, peer]);
+        }
+
+        let partner = choice.best(node, None).ok_or_else(|| {
             format!("no host can store a new copy of the volumes beside {name}; see 'musterctl volume list'")
         })?;
         Ok(vec![node, partner])
@@ -170,6 +207,7 @@ impl State {
         let parked = self.volumes.parked.get(service).filter(|set| set.has_data_of(spec));
         let parked = parked
             .ok_or("its volumes had no data before the restore; keep the restored data with --finish")?;
+
         // V5, V10: after they are attached again, the copies that may have the latest writes must meet.
         let needed = parked.copies.iter().filter(|copy| copy.is_current() || parked.current_count() == 0);
         let hosts: Vec<_> = needed.filter_map(|copy| self.nodes.get(&copy.id.node)).collect();
@@ -179,12 +217,14 @@ impl State {
                     .to_owned(),
             );
         }
-        hosts.iter().find(|host| self.session_of(host.id).is_none()).map_or(Ok(()), |host| {
-            Err(format!(
+
+        if let Some(host) = hosts.iter().find(|host| self.session_of(host.id).is_none()) {
+            return Err(format!(
                 "{} has a copy of its previous volumes, and is not responding; start that host, or remove it if it is lost",
                 host.name
-            ))
-        })
+            ));
+        }
+        Ok(())
     }
 
     /// Returns a stopped service to its parked copies, and parks the restored ones. Returns false if that has to wait. An error
@@ -195,18 +235,29 @@ impl State {
         events: &mut Vec<Event>,
     ) -> Result<bool, String> {
         self.check_volume_rollback(service)?;
-        let spec = self.declared_set(service)?.0.clone();
-        let is_idle = !self.is_held() && self.volume_placement(service).is_none();
-        let Some(parked) = self.volumes.parked.get(service).filter(|_| is_idle) else { return Ok(false) };
+        let (spec, _) = self.declared_set(service)?;
+        let spec = spec.clone();
+
+        if self.is_held() || self.volume_placement(service).is_some() {
+            return Ok(false);
+        }
+        let Some(parked) = self.volumes.parked.get(service) else { return Ok(false) };
         let mut set = VolumeSet::clone(parked);
-        let members = set.copies.iter().map(|copy| copy.id.node).filter(|node| self.nodes.contains_key(node));
-        if let (&[last], 2) = (members.collect::<Vec<_>>().as_slice(), set.current_count()) {
+
+        // V9: the copy of a host that has left meanwhile must become stale, so that it can be replaced.
+        let remaining: Vec<NodeId> =
+            set.copies.iter().map(|copy| copy.id.node).filter(|node| self.nodes.contains_key(node)).collect();
+        if set.current_count() == 2
+            && let &[last] = remaining.as_slice()
+        {
             set.keep_only(last, self.now);
         }
+
         self.cancel_imports(service);
         self.exchange_sets(service, set);
         // The volumes may have grown since the restore.
         self.declare_volumes(&spec);
+
         let message = format!("{service} uses the volumes from before its restore again");
         events.push(self.service_event(EventKind::VolumeChanged, service, message));
         Ok(true)
@@ -215,13 +266,20 @@ impl State {
     /// Makes `set` the one in use, and parks the present one. For its copies, that is like a reboot of both hosts.
     fn exchange_sets(&mut self, service: &ServiceName, set: VolumeSet) {
         let present = self.volumes.sets.insert(service.clone(), Arc::new(set));
-        if let Some(mut parked) = present.map(Arc::unwrap_or_clone).filter(|set| !set.copies.is_empty()) {
-            parked.copies.iter_mut().for_each(|copy| copy.report = None);
+
+        if let Some(present) = present
+            && !present.copies.is_empty()
+        {
+            let mut parked = Arc::unwrap_or_clone(present);
+            for copy in &mut parked.copies {
+                copy.report = None;
+            }
             parked.moving = None;
             parked.verifying = None;
             parked.epoch = parked.epoch.saturating_add(1);
             self.volumes.parked.insert(service.clone(), Arc::new(parked));
         }
+
         self.forget_failures(service);
     }
 
@@ -251,8 +309,12 @@ impl State {
                  kept ones with 'musterctl service restore {service} --finish --accept-loss'"
             ));
         }
+
         self.volumes.parked.remove(service);
-        parked.all_copies().for_each(|copy| self.discard(service, *copy));
+        for copy in parked.all_copies() {
+            self.discard(service, *copy);
+        }
+
         let message = format!("the volumes that the restore of {service} had kept are being deleted");
         events.push(self.service_event(EventKind::VolumeChanged, service, message));
         Ok(())
@@ -260,9 +322,9 @@ impl State {
 
     /// Forgets the copies of a service, because their hosts are gone. No host deletes anything.
     pub(crate) fn forget_volume_data(&mut self, service: &ServiceName) {
-        let Ok(empty) = self.declared_set(service).map(|(spec, _)| self.set_for_restore(spec)) else {
-            return;
-        };
+        let Ok((spec, _)) = self.declared_set(service) else { return };
+        let empty = self.set_for_restore(spec);
+
         self.volumes.sets.insert(service.clone(), Arc::new(empty));
         self.volumes.parked.remove(service);
         self.cancel_imports(service);

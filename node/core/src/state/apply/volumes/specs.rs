@@ -21,36 +21,45 @@ impl State {
         if specs.iter().any(ServiceSpec::uses_volumes) {
             self.require_features(features::LEVEL_14_VOLUMES)?;
         }
+
         let is_new =
             |spec: &&ServiceSpec| !spec.volumes.is_empty() && !self.volumes.sets.contains_key(&spec.name);
         if self.volumes.sets.len() + specs.iter().filter(is_new).count() > MAX_SETS {
             return Err(Refusal::Limit { resource: "services with volumes", limit: MAX_SETS });
         }
+
         for spec in specs.iter().filter(|spec| !spec.volumes.is_empty()) {
-            let declares = |name: &VolumeName| spec.volumes.iter().any(|volume| volume.name == *name);
-            if let Some(id) =
-                self.volumes.imports.keys().find(|id| id.service == spec.name && !declares(&id.volume))
-            {
-                let why = format!(
-                    "an import into {id} is pending, but the service has no such volume; declare it, or cancel the import with \
-                     'musterctl volume remove {id} --yes'"
-                );
-                return Err(refusal(&spec.name, why));
-            }
-            let Some(set) = self.volumes.sets.get(&spec.name).filter(|set| !set.copies.is_empty()) else {
-                continue;
-            };
-            if spec.waits_for_both_copies() && set.single_copy().is_some() {
-                let why = "its volumes have only one copy; add a host before you set when_alone = \"wait\"";
-                return Err(refusal(&spec.name, why.to_owned()));
-            }
-            let may_add = self.has_features(features::LEVEL_19_ADDED_VOLUMES);
-            if let Some(why) = spec.volumes.iter().find_map(|volume| mismatch(set, volume, may_add)) {
-                return Err(refusal(&spec.name, why));
-            }
-            self.check_added_volumes(spec, set).map_err(|why| refusal(&spec.name, why))?;
+            self.check_declared_volumes(spec).map_err(|why| refusal(&spec.name, why))?;
         }
         Ok(())
+    }
+
+    /// Checks the volumes of one spec against its pending imports and its set.
+    fn check_declared_volumes(&self, spec: &ServiceSpec) -> Result<(), String> {
+        let declares = |name: &VolumeName| spec.volumes.iter().any(|volume| volume.name == *name);
+        if let Some(id) =
+            self.volumes.imports.keys().find(|id| id.service == spec.name && !declares(&id.volume))
+        {
+            return Err(format!(
+                "an import into {id} is pending, but the service has no such volume; declare it, or cancel the import with \
+                 'musterctl volume remove {id} --yes'"
+            ));
+        }
+
+        // A set without copies has no data, and is created again from the spec.
+        let Some(set) = self.volumes.sets.get(&spec.name).filter(|set| !set.copies.is_empty()) else {
+            return Ok(());
+        };
+        if spec.waits_for_both_copies() && set.single_copy().is_some() {
+            let why = "its volumes have only one copy; add a host before you set when_alone = \"wait\"";
+            return Err(why.to_owned());
+        }
+
+        let may_add = self.has_features(features::LEVEL_19_ADDED_VOLUMES);
+        if let Some(why) = spec.volumes.iter().find_map(|volume| mismatch(set, volume, may_add)) {
+            return Err(why);
+        }
+        self.check_added_volumes(spec, set)
     }
 
     /// Follows a spec. That of a rollback is not checked, and never shrinks a volume.
@@ -58,6 +67,7 @@ impl State {
         if spec.volumes.is_empty() {
             return;
         }
+
         let set = match self.volumes.sets.get(&spec.name) {
             Some(known) if !known.copies.is_empty() => {
                 let mut set = VolumeSet::clone(known);
@@ -68,14 +78,15 @@ impl State {
                 self.add_volumes(&mut set, spec);
                 set
             }
-            known => {
+            // It has no data yet, so it is created again with the same port and minors.
+            Some(known) => new_set(known.index, spec),
+            None => {
                 let is_free = |index: &u8| self.volumes.sets.values().all(|set| set.index != *index);
-                let Some(index) = known.map(|set| set.index).or_else(|| (0..=u8::MAX).find(is_free)) else {
-                    return;
-                };
-                VolumeSet::new(index, spec.volumes.iter().map(new_volume).collect())
+                let Some(index) = (0..=u8::MAX).find(is_free) else { return };
+                new_set(index, spec)
             }
         };
+
         self.volumes.sets.insert(spec.name.clone(), Arc::new(set));
     }
 
@@ -84,12 +95,17 @@ impl State {
         if !self.has_features(features::LEVEL_19_ADDED_VOLUMES) {
             return;
         }
+
         for declared in &spec.volumes {
             if set.volume(&declared.name).is_none() && set.volumes.len() < MAX_VOLUMES {
                 set.volumes.push(Volume { pending_since: Some(self.now), ..new_volume(declared) });
             }
         }
     }
+}
+
+fn new_set(index: u8, spec: &ServiceSpec) -> VolumeSet {
+    VolumeSet::new(index, spec.volumes.iter().map(new_volume).collect())
 }
 
 pub(super) fn new_volume(spec: &VolumeSpec) -> Volume {
@@ -104,21 +120,25 @@ pub(super) fn new_volume(spec: &VolumeSpec) -> Volume {
     }
 }
 
+/// Why a set that has copies cannot follow the declaration of a volume.
 fn mismatch(set: &VolumeSet, declared: &VolumeSpec, may_add: bool) -> Option<String> {
     let name = &declared.name;
     let Some(volume) = set.volume(name) else {
+        if may_add {
+            return None;
+        }
         let names: Vec<&str> = set.volumes.iter().map(|volume| volume.name.as_str()).collect();
-        let why = format!(
+        return Some(format!(
             "volume {name} cannot be added to the existing ones ({}); use a directory on one of those",
             names.join(", ")
-        );
-        return (!may_add).then_some(why);
+        ));
     };
+
     if volume.file_system != declared.file_system {
         Some(format!("volume {name} has the type {}, which cannot be changed", volume.file_system.as_str()))
+    } else if rounded(declared) < volume.agreed_bytes {
+        Some(format!("volume {name} cannot shrink; use size = \"{}\" or more", Size(volume.agreed_bytes)))
     } else {
-        (rounded(declared) < volume.agreed_bytes).then(|| {
-            format!("volume {name} cannot shrink; use size = \"{}\" or more", Size(volume.agreed_bytes))
-        })
+        None
     }
 }

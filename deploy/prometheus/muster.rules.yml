@@ -97,7 +97,7 @@ groups:
         for: 1d
         labels: { severity: warning }
         annotations:
-          summary: Backups are not scheduled, and none was saved in the last week
+          summary: Snapshots are not scheduled, and none was saved in the last week
           description: See docs/how-to/backup.md.
       - alert: MusterBackupRepositoryStale
         expr: >-

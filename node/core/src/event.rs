@@ -161,7 +161,7 @@ event_kinds! {
     ClusterResumed,
     /// The snapshot schedule was set or removed.
     BackupScheduleChanged,
-    /// A backup was written.
+    /// A snapshot was written.
     BackupSaved,
     /// A scheduled snapshot failed.
     BackupFailed,

@@ -132,8 +132,10 @@ impl Disk {
                 "the server refused every new connection, so it was killed; see its log".to_owned()
             }
         };
+
         if self.is_abandoned() {
             let Report { run, copy, data, reinit, is_unverified, next_member, .. } = *report;
+            // P3: another run number tells the agent that the elected run has ended.
             let run = run.wrapping_add(1).max(1);
             *report = Report { run, copy, data, reinit, is_unverified, next_member, ..Report::default() };
         }
@@ -182,11 +184,12 @@ pub(super) struct Monitor {
 impl Monitor {
     /// Returns when the disk responds again after the server was killed.
     pub async fn run(self) {
-        let mut counted = None;
+        let mut counted_position = None;
         let mut failures = Failures::default();
         let mut failing_since = None;
         let mut devices = vec![None; self.files.len()];
         let mut pause = SHORT_INTERVAL;
+
         while !self.condition.borrow().is_abandoned() {
             sleep(pause).await;
             let began = task_clock::now();
@@ -199,15 +202,21 @@ impl Monitor {
             let is_steady = matches!(self.reports.borrow().activity, Activity::Streaming | Activity::Primary);
             let has_disk_fault = failure.is_some() || self.outcomes.has_failed(Test::Session);
             let is_failing = is_steady && (has_disk_fault || self.outcomes.has_failed(Test::Admission));
-            failing_since = is_failing.then(|| failing_since.unwrap_or(began));
-            let is_due = failing_since.is_some_and(|since| task_clock::now() >= since + fault.patience());
+            if !is_failing {
+                failing_since = None;
+            } else if failing_since.is_none() {
+                failing_since = Some(began);
+            }
+
+            // P18: by then, a standby with the same fault has reported it.
+            let has_lasted = failing_since.is_some_and(|since| task_clock::now() >= since + fault.patience());
             // One slow write may be the end of a freeze.
             let is_repeated = fault != Fault::Crawling || failures.count() > 0;
-            if is_due
-                && is_repeated
-                && self.step_down(if has_disk_fault { Disk::Failed } else { Disk::Refusing })
-            {
-                return;
+            if has_lasted && is_repeated {
+                let cause = if has_disk_fault { Disk::Failed } else { Disk::Refusing };
+                if self.step_down(cause) {
+                    return;
+                }
             }
 
             let is_confirmed = failures.confirm(failure.is_some() && is_steady, Duration::ZERO)
@@ -220,35 +229,43 @@ impl Monitor {
             }
             pause = if is_known && !is_failing { PROBE_INTERVAL } else { SHORT_INTERVAL };
 
-            // A run has a position only after it has compared the counter with the state.
+            // P7: a run has a position only after it has compared the counter with the state.
             let position = self.reports.borrow().position;
-            if position.is_some()
-                && position != counted
-                && self.raise_counter(devices.first().copied().flatten()).await
-            {
-                counted = position;
+            if position.is_some() && position != counted_position {
+                let data_device = devices.first().copied().flatten();
+                if self.raise_counter(data_device).await {
+                    counted_position = position;
+                }
             }
         }
     }
 
     /// Tests each disk, and returns the first failure. An error has none if the result is unknown.
     async fn test_all(&self, devices: &mut [Option<u64>]) -> Result<(), Option<Failure>> {
-        let mut result = Ok(());
+        let mut has_passed = true;
+        let mut first_failure = None;
         for (file, device) in self.files.iter().zip(devices) {
             if let Err(failure) = self.test(file, device).await {
-                result = Err(result.err().flatten().or(failure));
+                has_passed = false;
+                first_failure = first_failure.or(failure);
             }
         }
-        result?;
+        if !has_passed {
+            return Err(first_failure);
+        }
 
         // The disks have just responded, so these calls do not wait for them.
         self.test_reserve();
-        denied_access(&self.data).map_or(Ok(()), |cause| Err(Some(Failure { fault: Fault::Other, cause })))
+        match denied_access(&self.data) {
+            Some(cause) => Err(Some(Failure { fault: Fault::Other, cause })),
+            None => Ok(()),
+        }
     }
 
     fn test_reserve(&self) {
         let directories = self.files.iter().filter_map(|file| file.parent()).chain([self.data.as_path()]);
         let disks: Vec<_> = directories.map(|path| (path, device::space(path))).collect();
+
         if let Some((path, _)) = disks.iter().find(|(_, space)| space.is_some_and(Space::is_low)) {
             let cause = format!("the disk of {} is nearly full; free some space", path.display());
             self.outcomes.record(Test::Reserve, Some(cause));
@@ -275,15 +292,21 @@ impl Monitor {
             let cause = format!("the disk of {} is full; free some space", full.display());
             return Err(Some(Failure { fault: Fault::Full, cause }));
         }
+
         let blocked = written.map_err(|cause| cause.map(|cause| Failure { fault: Fault::Other, cause }))?;
         if blocked < CRAWLING_WRITE {
             return Ok(());
         }
 
-        let counters = before.zip(device.and_then(device::requests));
-        let requests = counters.and_then(|(before, after)| after.completed.checked_sub(before.completed));
+        // A slow write is a fault only if the kernel's counters show that the disk was not busy.
+        let after = device.and_then(device::requests);
+        let completed = match (before, after) {
+            (Some(before), Some(after)) => after.completed.checked_sub(before.completed),
+            _ => None,
+        };
         let took = task_clock::now() - began;
-        if requests.is_some_and(|requests| Duration::from_secs(requests) < took * BUSY_REQUESTS) {
+        let has_low_rate = completed.is_some_and(|count| Duration::from_secs(count) < took * BUSY_REQUESTS);
+        if has_low_rate {
             let cause = format!(
                 "writes to the disk of {} take more than {} ms although it is not busy; check the host's storage",
                 directory.display(),
@@ -305,27 +328,29 @@ impl Monitor {
         is_due
     }
 
+    /// Returns whether the higher value is durable.
     async fn raise_counter(&self, device: Option<u64>) -> bool {
         let count = *self.counter.borrow();
-        let Some(next) = self.directives.borrow().as_ref().map(|it| it.next_disk_count(count)) else {
-            return false;
-        };
+        let next = self.directives.borrow().as_ref().map(|directive| directive.next_disk_count(count));
+        let Some(next) = next else { return false };
+
         // A fixed length overwrites the old value within one sector.
-        let is_written =
-            self.write(&self.counter_file, format!("{next:020}").as_bytes(), device).await.is_ok();
+        let content = format!("{next:020}");
+        let is_written = self.write(&self.counter_file, content.as_bytes(), device).await.is_ok();
         if is_written {
             self.counter.send_replace(next);
         }
         is_written
     }
 
+    /// Changes the condition only if it is `from`, and returns whether it has.
     fn change(&self, from: Disk, to: Disk) -> bool {
-        self.condition.send_if_modified(|now| {
-            let is_due = *now == from;
-            if is_due {
-                *now = to;
+        self.condition.send_if_modified(|condition| {
+            if *condition != from {
+                return false;
             }
-            is_due
+            *condition = to;
+            true
         })
     }
 
@@ -340,13 +365,14 @@ impl Monitor {
     ) -> Result<Duration, Option<String>> {
         let mut command = process::command("dd");
         command.args(["bs=512", "count=1", "conv=notrunc,fsync"]).env("LC_ALL", "C").stdin(Stdio::piped());
-        let Ok(mut job) = process::spawn(command.arg(format!("of={}", file.display()))) else {
-            return Err(None);
-        };
+        command.arg(format!("of={}", file.display()));
+        let Ok(mut job) = process::spawn(&mut command) else { return Err(None) };
+
         let Some(mut input) = job.0.stdin.take() else { return Err(None) };
         let is_sent = input.write_all(content).await.is_ok();
         let started = task_clock::now();
         drop(input);
+
         let mut blocked = Duration::ZERO;
         let completed = device.and_then(device::requests).map(|requests| requests.completed);
         let mut progress = Progress { completed, at: started };
@@ -359,30 +385,37 @@ impl Monitor {
                 }
                 return Err(cause_of_failure(&mut job).await);
             }
-            if pid_of(&job.0).and_then(process_tree::state) == Some('D') {
+
+            let waits_for_disk = pid_of(&job.0).and_then(process_tree::state) == Some('D');
+            if waits_for_disk {
                 blocked += TICK;
             }
             let waited = task_clock::now() - started;
             if waited >= SLOW_WRITE && self.change(Disk::Working, Disk::Stalled) {
                 log_line(format_args!("a write to {} is overdue", file.display()));
             }
+
             let requests = device.and_then(device::requests);
             // An idle disk is no evidence while the write waits for a CPU.
             let stuck = progress.stuck_for(requests).min(blocked);
-            let patience = if requests.is_some_and(|it| it.in_flight > 0) { STUCK_TIME } else { FROZEN_TIME };
             if waited >= HUNG_WRITE || stuck >= SLOW_WRITE {
                 let cause =
                     format!("a write to {} does not complete; check the host's storage", file.display());
                 self.outcomes.record(Test::Write, Some(cause));
             }
+
+            // P18: the standbys must pass without a break, because this disk may be the last to recover from a shared fault.
             if !self.has_healthy_standbys() {
                 last_without_successor = task_clock::now();
             }
             let has_proven_successor = task_clock::now() >= last_without_successor + SUCCESSOR_TIME;
-            let is_due = self.out_of_time.is_cancelled()
+
+            let has_requests = requests.is_some_and(|requests| requests.in_flight > 0);
+            let patience = if has_requests { STUCK_TIME } else { FROZEN_TIME };
+            let must_end = self.out_of_time.is_cancelled()
                 || (waited >= HUNG_WRITE && self.may_step_down())
                 || (stuck >= patience && has_proven_successor);
-            if is_due && *self.condition.borrow() == Disk::Stalled {
+            if must_end && *self.condition.borrow() == Disk::Stalled {
                 // The server is killed first: the report of the new run is the statement that it no longer runs.
                 process_tree::kill_descendants(pid_of(&job.0));
                 self.change(Disk::Stalled, Disk::Abandoned);
@@ -395,11 +428,13 @@ impl Monitor {
     }
 
     fn has_healthy_successor(&self) -> bool {
-        self.may_step_down() && self.directives.borrow().as_ref().is_some_and(|it| it.has_healthy_successor)
+        self.may_step_down()
+            && self.directives.borrow().as_ref().is_some_and(|directive| directive.has_healthy_successor)
     }
 
     fn has_healthy_standbys(&self) -> bool {
-        self.may_step_down() && self.directives.borrow().as_ref().is_some_and(|it| it.has_healthy_standbys)
+        self.may_step_down()
+            && self.directives.borrow().as_ref().is_some_and(|directive| directive.has_healthy_standbys)
     }
 
     fn may_step_down(&self) -> bool {
@@ -428,10 +463,13 @@ impl Progress {
 
 /// The test files are outside the data directory, so they do not show that the server cannot create files in it.
 fn denied_access(data: &Path) -> Option<String> {
-    let error = rustix::fs::access(data, Access::WRITE_OK | Access::EXEC_OK).err()?;
-    [Errno::ACCESS, Errno::ROFS].contains(&error).then(|| {
-        format!("{} is not writable: {error}; check its owner, its mode and its mount", data.display())
-    })
+    match rustix::fs::access(data, Access::WRITE_OK | Access::EXEC_OK) {
+        Err(error @ (Errno::ACCESS | Errno::ROFS)) => Some(format!(
+            "{} is not writable: {error}; check its owner, its mode and its mount",
+            data.display()
+        )),
+        Ok(()) | Err(_) => None,
+    }
 }
 
 /// The error message of a `dd` that has exited. Its other lines are statistics, which vary.

@@ -14,7 +14,7 @@ use muster_core::promotion::instance::{Instance, Sample, Step};
 use muster_core::promotion::notes::{Notes, Verdict};
 use muster_core::promotion::{Activity, Data, Directive, DiskMark, Order, Position, Report};
 use tokio::net::UnixListener;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -70,27 +70,41 @@ struct Retry {
 
 type Directives = watch::Receiver<Option<Directive>>;
 
+/// The channels that the supervisor shares with the agent's endpoint and the disk monitor.
+struct Channels<'a> {
+    directives: Directives,
+    reports: &'a watch::Sender<Report>,
+    progress: Progress,
+    /// The counter on the data directory's disk.
+    counter: &'a watch::Sender<u64>,
+}
+
 /// Runs until the task is told to stop.
 pub(super) async fn run<B: Backend>(mut backend: B, config: &Config, keep: Option<u32>) -> Result<(), Error> {
     let fatal = |error| Error::Fatal(format!("cannot start: {error}"));
     let mut terminate = signal(SignalKind::terminate()).map_err(fatal)?;
     let hangup = signal(SignalKind::hangup()).map_err(fatal)?;
     let listener = UnixListener::bind(format!("\0{}", config.socket)).map_err(fatal)?;
+
+    // P4: the run obeys nothing until the state contains its random number.
     let reports = watch::Sender::new(Report { run: data_dir::random()?, ..Report::default() });
     let progress = Progress::new(None);
     let exiting = CancellationToken::new();
     let out_of_time = CancellationToken::new();
-    let (sender, directives) = watch::channel(None);
-    let (condition, mut disk) = watch::channel(Disk::Working);
+    let (directive_sender, directives) = watch::channel(None);
+    let (disk_sender, mut disk) = watch::channel(Disk::Working);
+
     let outcomes = Outcomes::default();
     backend.start_probes(&directives, &outcomes);
     let (size_sender, data_bytes) = watch::channel(None);
     tokio::spawn(super::data_size::watch(config.data.clone(), reports.subscribe(), size_sender));
+
+    // These two are spawned, so that they continue while the supervisor's thread waits for the disk.
     let endpoint = Endpoint {
         data_bytes,
         listener,
         agent_user: config.agent_user,
-        directives: sender,
+        directives: directive_sender,
         reports: reports.subscribe(),
         progress: progress.subscribe(),
         disk: disk.clone(),
@@ -102,7 +116,7 @@ pub(super) async fn run<B: Backend>(mut backend: B, config: &Config, keep: Optio
         counter_file: disk::counter_file(&config.data),
         counter: counter.clone(),
         files: disk::probe_files(&config.data, &backend.external()),
-        condition,
+        condition: disk_sender,
         outcomes,
         reports: reports.subscribe(),
         directives: directives.clone(),
@@ -110,6 +124,7 @@ pub(super) async fn run<B: Backend>(mut backend: B, config: &Config, keep: Optio
     };
     tokio::spawn(endpoint.serve());
     let monitor = tokio::spawn(monitor.run());
+
     let on_signal = exiting.clone();
     let before_kill = out_of_time.clone();
     let stop_time = config.stop_timeout.saturating_sub(REPORT_TIME);
@@ -119,11 +134,14 @@ pub(super) async fn run<B: Backend>(mut backend: B, config: &Config, keep: Optio
         sleep(stop_time).await;
         before_kill.cancel();
     });
+
+    let channels = Channels { directives, reports: &reports, progress, counter: &counter };
     let result = tokio::select! {
         biased;
         _ = disk.wait_for(|disk| disk.is_abandoned()) => Ok(()),
-        result = supervise(backend, (config, keep), (&reports, progress, &counter), directives, (hangup, &exiting)) => result,
+        result = supervise(backend, config, keep, channels, hangup, &exiting) => result,
     };
+
     // While the disk hangs the task cannot end, so the runner stays to report that its server has.
     out_of_time.cancel();
     let condition = disk.wait_for(|disk| *disk != Disk::Stalled).await.map(|disk| *disk);
@@ -134,13 +152,16 @@ pub(super) async fn run<B: Backend>(mut backend: B, config: &Config, keep: Optio
     result
 }
 
+/// Opens the data directory, and follows the directives until `exiting` is cancelled.
 async fn supervise<B: Backend>(
     mut backend: B,
-    (config, keep): (&Config, Option<u32>),
-    (reports, progress, counter): (&watch::Sender<Report>, Progress, &watch::Sender<u64>),
-    mut directives: Directives,
-    (mut hangup, exiting): (tokio::signal::unix::Signal, &CancellationToken),
+    config: &Config,
+    keep: Option<u32>,
+    channels: Channels<'_>,
+    mut hangup: Signal,
+    exiting: &CancellationToken,
 ) -> Result<(), Error> {
+    let Channels { mut directives, reports, progress, counter } = channels;
     let dir = tokio::select! {
         dir = open(&mut backend, config, keep, &mut directives, reports) => dir?,
         () = exiting.cancelled() => return Ok(()),
@@ -152,7 +173,9 @@ async fn supervise<B: Backend>(
         directives.clone(),
         reports.subscribe(),
     ));
+
     let mut supervisor = Supervisor::new(backend, dir, counter.subscribe(), reports.clone(), progress);
+    // `open` has marked the first directive as seen, but the instance has not received it yet.
     directives.mark_changed();
     loop {
         tokio::select! {
@@ -161,6 +184,7 @@ async fn supervise<B: Backend>(
             () = exiting.cancelled() => break,
         }
     }
+
     supervisor.backend.stop().await;
     Ok(())
 }
@@ -176,20 +200,11 @@ async fn open<B: Backend>(
     loop {
         let latest = directives.wait_for(Option::is_some).await.ok().and_then(|directive| directive.clone());
         let latest = latest.ok_or_else(|| Error::Fatal("the socket for the agent has failed".to_owned()))?;
-        let attempt = async {
-            parked::exchange(backend, &config.data, &latest).await?;
-            let mut dir = DataDir::open(
-                &config.data,
-                B::ANCHOR,
-                &latest.set,
-                backend.identity().await.as_deref(),
-                keep,
-            )?;
-            dir.attach(backend.external(), backend.external_version().await?).await.map(|()| dir)
-        };
-        match attempt.await {
+
+        match try_open(backend, config, keep, &latest).await {
             Err(Error::Failed(problem)) => {
-                if reports.borrow().problem.as_ref() != Some(&problem) {
+                let is_new = reports.borrow().problem.as_ref() != Some(&problem);
+                if is_new {
                     log_line(&problem);
                     reports.send_modify(|report| report.problem = Some(problem));
                 }
@@ -198,6 +213,20 @@ async fn open<B: Backend>(
             result => return result,
         }
     }
+}
+
+async fn try_open<B: Backend>(
+    backend: &mut B,
+    config: &Config,
+    keep: Option<u32>,
+    directive: &Directive,
+) -> Result<DataDir, Error> {
+    parked::exchange(backend, &config.data, directive).await?;
+
+    let identity = backend.identity().await;
+    let mut dir = DataDir::open(&config.data, B::ANCHOR, &directive.set, identity.as_deref(), keep)?;
+    dir.attach(backend.external(), backend.external_version().await?).await?;
+    Ok(dir)
 }
 
 impl<B: Backend> Supervisor<B> {
@@ -223,7 +252,10 @@ impl<B: Backend> Supervisor<B> {
             failed_resync: None,
             unresponsive_since: None,
         };
-        if let Some(copied) = this.dir.notes().resumable_copy(data).filter(|_| B::COPIES_ALL_DATA) {
+
+        if B::COPIES_ALL_DATA
+            && let Some(copied) = this.dir.notes().resumable_copy(data)
+        {
             this.instance.resume_copy(copied);
         }
         this.take_record();
@@ -231,24 +263,24 @@ impl<B: Backend> Supervisor<B> {
     }
 
     /// Performs one step, or waits and measures once.
-    async fn turn(
-        &mut self,
-        directives: &mut Directives,
-        hangup: &mut tokio::signal::unix::Signal,
-    ) -> Result<(), Error> {
+    async fn turn(&mut self, directives: &mut Directives, hangup: &mut Signal) -> Result<(), Error> {
         self.take_directive(directives);
         self.dir.check_set(self.instance.directive())?;
         self.check_rollback()?;
         self.backend.server().check()?;
         self.serve_upgrade().await;
+
         let now = task_clock::now();
         let step = self.instance.next();
-        let not_before = step.and_then(|step| self.retry_of(step)).map(|retry| retry.at);
-        if let Some(step) = step.filter(|_| not_before.is_none_or(|at| at <= now)) {
+        let retry_at = step.and_then(|step| self.retry_of(step)).map(|retry| retry.at);
+        if let Some(step) = step
+            && retry_at.is_none_or(|at| at <= now)
+        {
             return self.attempt(step, directives).await;
         }
+
         self.publish();
-        let wake = not_before.unwrap_or_else(|| now + self.interval(now));
+        let wake_at = retry_at.unwrap_or_else(|| now + self.interval(now));
         tokio::select! {
             error = self.backend.server().exited() => Err(error),
             _ = hangup.recv() => {
@@ -256,16 +288,24 @@ impl<B: Backend> Supervisor<B> {
                 Ok(())
             }
             _ = directives.changed() => {
+                // `changed` has marked the directive as seen, but only the next turn takes it.
                 directives.mark_changed();
                 Ok(())
             }
-            () = sleep(wake - task_clock::now()) => if step.is_none() { self.measure().await } else { Ok(()) },
+            () = sleep(wake_at - task_clock::now()) => match step {
+                None => self.measure().await,
+                Some(_) => Ok(()),
+            },
         }
     }
 
+    /// The schedule of this step's next attempt, if its last one has not succeeded.
     fn retry_of(&self, step: Step) -> Option<Retry> {
-        let resync = self.failed_resync.as_ref().map(|(retry, _)| *retry);
-        self.retry.into_iter().chain(resync).find(|retry| retry.step == step)
+        match (self.retry, &self.failed_resync) {
+            (Some(retry), _) if retry.step == step => Some(retry),
+            (_, Some((retry, _))) if retry.step == step => Some(*retry),
+            _ => None,
+        }
     }
 
     fn take_directive(&mut self, directives: &mut Directives) {
@@ -273,6 +313,8 @@ impl<B: Backend> Supervisor<B> {
             return;
         }
         let Some(directive) = directives.borrow_and_update().clone() else { return };
+
+        // A failed step may succeed in another role or with other settings, so its pause ends.
         if is_new_role(self.instance.directive(), &directive) {
             self.retry = None;
             self.instance.report.problem = None;
@@ -282,16 +324,21 @@ impl<B: Backend> Supervisor<B> {
             self.retry = None;
             self.failed_resync = None;
         }
-        // A database with writes gets a new mark every few seconds.
-        let Directive { revision, disk_mark, .. } = *self.instance.directive();
-        if *self.instance.directive() != (Directive { revision, disk_mark, ..directive.clone() }) {
+
+        // A database with writes gets a new mark every few seconds, which is no reason to measure more often.
+        let previous = self.instance.directive();
+        let comparable =
+            Directive { revision: previous.revision, disk_mark: previous.disk_mark, ..directive.clone() };
+        if *previous != comparable {
             self.urgent_until = task_clock::now() + URGENT_TIME;
         }
+
         self.instance.direct(directive);
     }
 
     fn disk_mark(&self) -> DiskMark {
-        DiskMark { copy: self.dir.state().0, count: *self.counter.borrow() }
+        let (copy, _) = self.dir.state();
+        DiskMark { copy, count: *self.counter.borrow() }
     }
 
     /// P7: data whose disk has returned to an earlier time is a new copy.
@@ -306,12 +353,16 @@ impl<B: Backend> Supervisor<B> {
         Ok(())
     }
 
+    /// The time until the next measurement.
     fn interval(&self, now: Instant) -> Duration {
+        if now >= self.urgent_until {
+            return IDLE_INTERVAL;
+        }
+
         let report = &self.instance.report;
         let is_behind =
             self.instance.directive().barrier().is_some_and(|barrier| !report.has_reached(barrier));
         match report.activity {
-            _ if now >= self.urgent_until => IDLE_INTERVAL,
             Activity::Connecting => URGENT_INTERVAL,
             Activity::Streaming if is_behind => URGENT_INTERVAL,
             Activity::Primary => PRIMARY_INTERVAL,
@@ -322,9 +373,10 @@ impl<B: Backend> Supervisor<B> {
     /// Copies the record of the data directory into the instance's report.
     fn take_record(&mut self) {
         let (copy, data) = self.dir.state();
-        let notes = self.dir.notes();
         self.instance.set_data(copy, data);
         self.instance.report.disk_mark = Some(self.disk_mark());
+
+        let notes = self.dir.notes();
         let report = &mut self.instance.report;
         report.is_unverified = notes.doubt.is_some();
         report.next_member = notes.next_member;
@@ -333,12 +385,17 @@ impl<B: Backend> Supervisor<B> {
 
     /// Records a new delay before the server uses it. A copy or a rewind clears the note, so the delay then begins again.
     fn note_delay(&mut self, delay: Option<Duration>) -> Result<(), Error> {
-        let old = self.dir.notes().delay;
+        let recorded = self.dir.notes().delay;
         let now = clock::wall_now();
-        if old.map(|(old, _)| old) == delay {
+        if recorded.map(|(old_delay, _)| old_delay) == delay {
             return Ok(());
         }
-        let since = old.map_or(now, |(old, since)| since.max(now.minus(old)));
+
+        // The time up to which the data may already have commits.
+        let since = match recorded {
+            Some((old_delay, old_since)) => old_since.max(now.minus(old_delay)),
+            None => now,
+        };
         self.dir.note(|notes| notes.delay = delay.map(|delay| (delay, since)))
     }
 
@@ -346,9 +403,13 @@ impl<B: Backend> Supervisor<B> {
     fn note<T>(&mut self, edit: impl FnOnce(&mut Notes) -> T) -> Result<T, Error> {
         let mut notes = self.dir.notes().clone();
         let result = edit(&mut notes);
-        if let (None, Some(doubt)) = (&self.dir.notes().doubt, &notes.doubt) {
+
+        if self.dir.notes().doubt.is_none()
+            && let Some(doubt) = &notes.doubt
+        {
             log_line(format_args!("this copy no longer counts in elections: {doubt}"));
         }
+
         self.dir.note(|stored| *stored = notes)?;
         self.take_record();
         Ok(result)
@@ -356,54 +417,74 @@ impl<B: Backend> Supervisor<B> {
 
     /// P12: marks the copy as unverified, if the backend has found a reason.
     fn distrust(&mut self, doubt: Option<String>) -> Result<(), Error> {
-        doubt.map_or(Ok(()), |doubt| self.note(|notes| notes.distrust(&doubt)))
+        let Some(doubt) = doubt else { return Ok(()) };
+        self.note(|notes| notes.distrust(&doubt))
     }
 
     /// The evidence for an operator who must choose a primary.
     fn describe_response(&self) -> Option<String> {
         let report = &self.instance.report;
-        let position = report.position.filter(|_| report.activity == Activity::Detached)?;
+        if report.activity != Activity::Detached {
+            return None;
+        }
+
+        let position = report.position?;
         let timeline = position.timeline;
-        match (self.dir.notes().led == Some(timeline), position.has_offset()) {
-            (true, _) => Some(format!("it was the primary of timeline {timeline}")),
-            (false, false) => Some(format!("its data is on timeline {timeline}, and its offset is unknown")),
-            (false, true) => None,
+        if self.dir.notes().led == Some(timeline) {
+            Some(format!("it was the primary of timeline {timeline}"))
+        } else if !position.has_offset() {
+            Some(format!("its data is on timeline {timeline}, and its offset is unknown"))
+        } else {
+            None
         }
     }
 
+    /// Completes the instance's report, and passes it to the agent's endpoint if it has changed.
     fn publish(&mut self) {
         self.take_record();
         let mut report = self.instance.report.clone();
+
         let directive = self.instance.directive();
         let is_read_only = directive.read_only.contains_key(&directive.member);
-        report.last_commit =
-            self.backend.last_commit().filter(|_| is_read_only && report.activity == Activity::Detached);
+        let is_detached = report.activity == Activity::Detached;
+        report.last_commit = if is_read_only && is_detached { self.backend.last_commit() } else { None };
         report.time_lags = self.backend.time_lags();
         report.declared_roles = self.backend.declared_roles();
         report.archive = self.backend.archive();
         report.former_role = self.dir.former_role();
-        let doubt = self.dir.notes().doubt.as_ref().map(|doubt| {
-            format!("{doubt}; this copy does not count in elections, and is replaced by a copy of the primary's data")
-        });
-        let failure = self.failed_resync.as_ref().map(|(_, failure)| failure.clone());
-        report.problem = report.problem.or(failure).or(doubt);
+
+        report.problem = report.problem.or_else(|| self.describe_data_problem(report.data));
         report.message = report.message.or_else(|| self.describe_response());
-        if report.data == Data::Foreign && matches!(self.instance.directive().order, Order::Follow { .. }) {
-            report.problem.get_or_insert_with(|| {
-                "the directories of the database contain files that this service did not create or adopt; \
-                 run 'musterctl service reinit' to set them aside and copy the primary's data"
-                    .to_owned()
-            });
-        }
         if self.old_directories > 0 && report.message.is_none() {
             report.message = Some(format!(
                 "directories with old data beside the data directory: {}",
                 self.old_directories
             ));
         }
+
         if *self.reports.borrow() != report {
             self.reports.send_replace(report);
         }
+    }
+
+    /// The problem to report while the latest step or measurement has found none.
+    fn describe_data_problem(&self, data: Data) -> Option<String> {
+        if let Some((_, failure)) = &self.failed_resync {
+            return Some(failure.clone());
+        }
+        if let Some(doubt) = &self.dir.notes().doubt {
+            return Some(format!(
+                "{doubt}; this copy does not count in elections, and is replaced by a copy of the primary's data"
+            ));
+        }
+        if data == Data::Foreign && matches!(self.instance.directive().order, Order::Follow { .. }) {
+            return Some(
+                "the directories of the database contain files that this service did not create or adopt; \
+                 run 'musterctl service reinit' to set them aside and copy the primary's data"
+                    .to_owned(),
+            );
+        }
+        None
     }
 
     /// A long step ends when another primary is elected.
@@ -415,8 +496,9 @@ impl<B: Backend> Supervisor<B> {
     ) -> Result<Option<Position>, Error> {
         let mut later = directives.clone();
         let is_long = matches!(step, Step::Copy | Step::Rewind | Step::Follow);
-        let superseded = later
-            .wait_for(|new| is_long && new.as_ref().is_some_and(|new| new.timeline > directive.timeline));
+        let has_later_timeline = |new: &Directive| new.timeline > directive.timeline;
+        let superseded = later.wait_for(|new| is_long && new.as_ref().is_some_and(has_later_timeline));
+
         let work = async {
             if step == Step::Copy {
                 copy_order::await_turn(directives.clone(), &self.progress).await;
@@ -429,6 +511,7 @@ impl<B: Backend> Supervisor<B> {
         }
     }
 
+    /// Performs a step once, and records its result or the time of its next attempt.
     async fn attempt(&mut self, step: Step, directives: &Directives) -> Result<(), Error> {
         let directive = self.instance.directive().clone();
         self.instance.begin(step);
@@ -437,61 +520,61 @@ impl<B: Backend> Supervisor<B> {
             self.stop_for_upgrade(&directive).await;
             return Ok(());
         }
+
         let result = self.perform_unless_superseded(step, &directive, directives).await;
         self.progress.send_replace(None);
         self.take_record();
+
+        // P17: a standby that is still replaying counts in the election with a bound.
         if step == Step::Detach {
             let is_replaying = matches!(result, Err(Error::Pending(_)));
-            self.instance.note_log_bound(&directive, self.backend.log_bound().filter(|_| is_replaying));
+            let bound = if is_replaying { self.backend.log_bound() } else { None };
+            self.instance.note_log_bound(&directive, bound);
         }
+
         let now = task_clock::now();
-        let before = self.retry_of(step);
         self.urgent_until = now + URGENT_TIME;
-        let is_alive = matches!(result, Err(Error::Pending(_) | Error::Full(_)));
-        let is_resync = matches!(step, Step::Copy | Step::Rewind);
-        let report = &mut self.instance.report;
         match result {
             Ok(position) => {
-                report.message = None;
-                report.problem = None;
-                self.retry = None;
-                self.unresponsive_since = None;
-                self.failed_resync.take_if(|_| is_resync || step == Step::Follow);
-                self.instance.finish(step, &directive, position);
-                self.publish();
-                return Ok(());
+                self.note_success(step, &directive, position);
+                Ok(())
             }
-            Err(Error::Pending(message)) => {
+            Err(error) => self.note_error(step, error, now),
+        }
+    }
+
+    fn note_success(&mut self, step: Step, directive: &Directive, position: Option<Position>) {
+        self.instance.report.message = None;
+        self.instance.report.problem = None;
+        self.retry = None;
+        self.unresponsive_since = None;
+        if matches!(step, Step::Copy | Step::Rewind | Step::Follow) {
+            self.failed_resync = None;
+        }
+
+        self.instance.finish(step, directive, position);
+        self.publish();
+    }
+
+    /// Schedules the next attempt of a step, or returns the error with which the task exits.
+    fn note_error(&mut self, step: Step, error: Error, now: Instant) -> Result<(), Error> {
+        let is_alive = matches!(error, Error::Pending(_) | Error::Full(_));
+        let report = &mut self.instance.report;
+        match error {
+            Error::Pending(message) => {
                 report.message = Some(message);
                 report.problem = None;
                 self.retry = Some(Retry { step, at: now + URGENT_INTERVAL, pause: Duration::ZERO });
             }
-            Err(Error::Full(problem)) => {
+            Error::Full(problem) => {
                 report.message = None;
                 report.problem = Some(problem);
                 self.retry = Some(Retry { step, at: now + IDLE_INTERVAL, pause: Duration::ZERO });
             }
-            Err(Error::Failed(problem)) if step != Step::Promote => {
-                if report.problem.as_ref() != Some(&problem) {
-                    log_line(&problem);
-                }
-                report.message = None;
-                report.problem = Some(problem.clone());
-                // Clients may be waiting for these steps.
-                let longest = if matches!(step, Step::Detach | Step::Adopt) {
-                    IDLE_INTERVAL
-                } else {
-                    RETRY_PAUSES.longest
-                };
-                let pause = Backoff { longest, ..RETRY_PAUSES }
-                    .after(before.map_or(Duration::ZERO, |retry| retry.pause));
-                let retry = *self.retry.insert(Retry { step, at: now + pause, pause });
-                if is_resync {
-                    self.failed_resync = Some((retry, problem));
-                }
-            }
-            Err(error) => return Err(error),
+            Error::Failed(problem) if step != Step::Promote => self.back_off(step, problem, now),
+            Error::Failed(_) | Error::Fatal(_) => return Err(error),
         }
+
         // A primary that cannot finish a step must make way for another one. A barrier may wait for a long checkpoint.
         if step == Step::Promote || (step == Step::Barrier && !is_alive) {
             self.note_unresponsive("a change of its role has not finished")?;
@@ -499,9 +582,34 @@ impl<B: Backend> Supervisor<B> {
         Ok(())
     }
 
+    /// Reports the failure of a step, and lengthens the pause before its next attempt.
+    fn back_off(&mut self, step: Step, problem: String, now: Instant) {
+        let report = &mut self.instance.report;
+        if report.problem.as_ref() != Some(&problem) {
+            log_line(&problem);
+        }
+        report.message = None;
+        report.problem = Some(problem.clone());
+
+        let longest = match step {
+            // Clients may be waiting for these steps.
+            Step::Detach | Step::Adopt => IDLE_INTERVAL,
+            _ => RETRY_PAUSES.longest,
+        };
+        let previous_pause = self.retry_of(step).map_or(Duration::ZERO, |retry| retry.pause);
+        let pause = Backoff { longest, ..RETRY_PAUSES }.after(previous_pause);
+
+        let retry = Retry { step, at: now + pause, pause };
+        self.retry = Some(retry);
+        if matches!(step, Step::Copy | Step::Rewind) {
+            self.failed_resync = Some((retry, problem));
+        }
+    }
+
     fn note_unresponsive(&mut self, cause: &str) -> Result<(), Error> {
         let now = task_clock::now();
-        if now - *self.unresponsive_since.get_or_insert(now) >= UNRESPONSIVE_TIME {
+        let since = *self.unresponsive_since.get_or_insert(now);
+        if now - since >= UNRESPONSIVE_TIME {
             let seconds = UNRESPONSIVE_TIME.as_secs();
             return Err(Error::Fatal(format!("the server has been unresponsive for {seconds} s: {cause}")));
         }
@@ -511,7 +619,8 @@ impl<B: Backend> Supervisor<B> {
     /// Checks the copy's history, and stores the facts that must survive a crash in the next step.
     fn prepare(&mut self, step: Step, directive: &Directive) -> Result<(), Error> {
         self.note_delay(directive.delay())?;
-        let data = self.dir.state().1;
+
+        let (_, data) = self.dir.state();
         let has_left_recovery = self.backend.has_left_recovery();
         match self.note(|notes| notes.begin(step, directive, data, has_left_recovery))? {
             Verdict::Proceed => Ok(()),
@@ -520,8 +629,10 @@ impl<B: Backend> Supervisor<B> {
         }
     }
 
+    /// Returns the response of [`Step::Detach`], or the position of [`Step::Barrier`].
     async fn perform(&mut self, step: Step, directive: &Directive) -> Result<Option<Position>, Error> {
         self.prepare(step, directive)?;
+
         match step {
             Step::Create => {
                 let incoming = self.dir.incoming().await?;
@@ -543,7 +654,8 @@ impl<B: Backend> Supervisor<B> {
                 return Ok(Some(response.position));
             }
             Step::Rewind | Step::Copy => {
-                self.resync(step == Step::Rewind && B::CAN_REWIND, directive).await?;
+                let rewinds = step == Step::Rewind && B::CAN_REWIND;
+                self.resync(rewinds, directive).await?;
                 self.old_directories = self.dir.old_directories().len();
             }
             Step::Follow => {
@@ -563,6 +675,7 @@ impl<B: Backend> Supervisor<B> {
                 return Err(Error::Fatal("this instance is no longer the primary".to_owned()));
             }
         }
+
         self.dir.note(|notes| notes.finish(step, directive))?;
         Ok(None)
     }
@@ -571,15 +684,22 @@ impl<B: Backend> Supervisor<B> {
     async fn resync(&mut self, rewinds: bool, directive: &Directive) -> Result<(), Error> {
         self.backend.stop().await;
         self.backend.prepare_resync(directive).await?;
-        if rewinds {
-            log_line("the data has diverged from the primary's; rewinding it");
-            self.progress.send_replace(Some("keeping a copy of the diverged data".to_owned()));
-            self.dir.verify()?;
-            self.dir.keep_copy().await?;
-            self.progress.send_replace(Some("rewinding".to_owned()));
-            self.dir.claim(self.backend.identity().await, true)?;
-            return self.backend.rewind(directive).await;
-        }
+        if rewinds { self.rewind(directive).await } else { self.copy(directive).await }
+    }
+
+    async fn rewind(&mut self, directive: &Directive) -> Result<(), Error> {
+        log_line("the data has diverged from the primary's; rewinding it");
+        self.progress.send_replace(Some("keeping a copy of the diverged data".to_owned()));
+        self.dir.verify()?;
+        self.dir.keep_copy().await?;
+
+        // P7: a rewind changes the data in place, so the new copy number is stored first.
+        self.progress.send_replace(Some("rewinding".to_owned()));
+        self.dir.claim(self.backend.identity().await, true)?;
+        self.backend.rewind(directive).await
+    }
+
+    async fn copy(&mut self, directive: &Directive) -> Result<(), Error> {
         log_line("copying the primary's data");
         self.dir.make_room().await?;
         let incoming = self.dir.incoming().await?;
@@ -587,6 +707,7 @@ impl<B: Backend> Supervisor<B> {
             self.dir.discard_incoming().await;
             return Err(error);
         }
+
         self.dir.install().await?;
         self.dir.claim(self.backend.identity().await, true)?;
         self.dir.prune(0).await
@@ -598,6 +719,7 @@ impl<B: Backend> Supervisor<B> {
         }
         self.dir.verify()?;
         self.note_delay(self.instance.directive().delay())?;
+
         let activity = self.instance.report.activity;
         let observation = match self.backend.observe(self.instance.directive(), activity).await {
             Ok(observation) => observation,
@@ -624,15 +746,16 @@ impl<B: Backend> Supervisor<B> {
             Err(error) => return Err(error),
         };
         self.distrust(observation.doubt)?;
-        if observation.sample.is_streaming
-            && self.dir.state().1 == Data::Partial
-            && activity != Activity::Starting
-        {
+
+        // Copied or rewound data is known to be consistent once its server streams.
+        let (_, data) = self.dir.state();
+        if observation.sample.is_streaming && data == Data::Partial && activity != Activity::Starting {
             self.dir.complete()?;
         }
         if self.old_directories > 0 && task_clock::now() >= self.urgent_until {
             self.old_directories = self.dir.old_directories().len();
         }
+
         self.unresponsive_since = None;
         self.instance.observe(observation.sample);
         self.instance.report.message = observation.message;
@@ -642,6 +765,7 @@ impl<B: Backend> Supervisor<B> {
 }
 
 fn is_new_role(old: &Directive, new: &Directive) -> bool {
-    (old.timeline, discriminant(&old.order), old.reinit)
-        != (new.timeline, discriminant(&new.order), new.reinit)
+    old.timeline != new.timeline
+        || discriminant(&old.order) != discriminant(&new.order)
+        || old.reinit != new.reinit
 }

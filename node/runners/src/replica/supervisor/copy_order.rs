@@ -11,9 +11,12 @@ const STALL_TIME: Duration = Duration::from_secs(30);
 
 pub(super) async fn await_turn(mut directives: Directives, progress: &Progress) {
     loop {
-        let copies = directives.borrow().as_ref().map(|it| it.preceding_copies.clone()).unwrap_or_default();
+        let copies = directives.borrow().as_ref().map(|directive| directive.preceding_copies.clone());
+        let copies = copies.unwrap_or_default();
         let Some(first) = copies.keys().next() else { break };
         progress.send_replace(Some(format!("its copy follows that of instance {first}")));
+
+        // Each entry has the progress of its copy, so any advance changes the directive.
         let advanced =
             directives.wait_for(|new| new.as_ref().is_some_and(|new| new.preceding_copies != copies));
         if !matches!(timeout(STALL_TIME, advanced).await, Ok(Ok(_))) {

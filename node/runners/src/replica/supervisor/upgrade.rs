@@ -25,13 +25,16 @@ impl<B: Backend> Supervisor<B> {
     pub(super) async fn stop_for_upgrade(&mut self, directive: &Directive) {
         let request = directive.upgrade.as_ref().map_or(0, |order| order.request);
         let steps = Progress::new(None);
-        let result = match self.prepare(Step::Upgrade, directive).and_then(|()| self.dir.verify()) {
+
+        let prepared = self.prepare(Step::Upgrade, directive).and_then(|()| self.dir.verify());
+        let result = match prepared {
             Ok(()) => tokio::select! {
                 result = self.backend.stop_for_upgrade(directive, &steps) => result,
                 never = report_steps(steps.subscribe(), request, &self.reports) => match never {},
             },
             Err(error) => Err(error),
         };
+
         let report = result.unwrap_or_else(|error| {
             log_line(&error);
             UpgradeReport {

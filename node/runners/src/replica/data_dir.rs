@@ -12,6 +12,7 @@
 
 mod install;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -30,6 +31,8 @@ use super::log_line;
 
 pub(super) const RECORD: &str = "instance.json";
 pub(super) const INCOMING: &str = "incoming";
+/// The fewest digits of the time, in milliseconds, in the name of a directory with old data.
+const TIME_DIGITS: usize = 13;
 
 /// The inode and creation time of a file.
 pub(super) type Anchor = (u64, Option<Duration>);
@@ -63,7 +66,8 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
 
 pub(super) fn read_anchor(path: &Path) -> Option<Anchor> {
     let metadata = fs::metadata(path).ok()?;
-    Some((metadata.ino(), metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok())))
+    let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    Some((metadata.ino(), created))
 }
 
 /// A random number other than 0.
@@ -102,6 +106,7 @@ pub(super) fn owner(data: &Path) -> Result<Option<Owner>, Error> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         result => result.map_err(Error::io("read", &path))?,
     };
+
     let Record { set, is_partial, notes, .. } =
         serde_json::from_slice(&json).map_err(io::Error::from).map_err(Error::io("read", &path))?;
     Ok(Some(Owner { set, is_partial, was_started: notes.is_standby || notes.led.is_some() }))
@@ -141,6 +146,7 @@ impl DataDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(Error::io("read", &state.join(RECORD))(error)),
         };
+
         let record = Record { set: set.to_owned(), copy: random()?, ..Record::default() };
         let mut this = Self {
             path: path.to_owned(),
@@ -153,50 +159,64 @@ impl DataDir {
             external: External::default(),
             locks: Locks::default(),
         };
+
         this.check_movable()?;
-        if is_empty(path).map_err(Error::io("read", path))? {
-            return Ok(this);
-        }
-        this.data = Data::Foreign;
-        let stored = stored.filter(|stored| identity.is_some() && stored.identity.as_deref() == identity);
-        this.former_role = stored.as_ref().and_then(|stored| stored.notes.former_role());
-        let stored = stored.filter(|stored| stored.set == set);
-        if let Some(stored) = &stored {
-            this.record.notes = stored.notes.for_new_data();
-        }
-        if this.is_unclaimed()? {
-            this.claim(identity.map(str::to_owned), true)?;
-            return Ok(this);
-        }
-        let Some(stored) = stored else { return Ok(this) };
-        if stored.anchor.is_some() && stored.anchor == this.read_anchor() {
-            this.data = if stored.is_partial { Data::Partial } else { Data::Present };
-            this.is_disposable = stored.is_partial;
-            this.record = stored;
-        } else {
-            log_line(format_args!(
-                "{} was restored or moved; it does not count in elections until it has caught up",
-                path.display()
-            ));
-            this.claim_with(stored.notes.for_restored_data(), stored.identity, false)?;
+        if !is_empty(path).map_err(Error::io("read", path))? {
+            this.identify(stored, set, identity)?;
         }
         Ok(this)
     }
 
+    /// Decides whose data a directory with contents has. It is foreign unless the stored record or the journal proves otherwise.
+    fn identify(&mut self, stored: Option<Record>, set: &str, identity: Option<&str>) -> Result<(), Error> {
+        self.data = Data::Foreign;
+
+        let of_database =
+            stored.filter(|stored| identity.is_some() && stored.identity.as_deref() == identity);
+        self.former_role = of_database.as_ref().and_then(|stored| stored.notes.former_role());
+        let of_set = of_database.filter(|stored| stored.set == set);
+        if let Some(stored) = &of_set {
+            self.record.notes = stored.notes.for_new_data();
+        }
+
+        // The previous run has ended between `install` and `claim`.
+        if self.is_unclaimed()? {
+            return self.claim(identity.map(str::to_owned), true);
+        }
+
+        let Some(stored) = of_set else { return Ok(()) };
+        let is_untouched = stored.anchor.is_some() && stored.anchor == self.read_anchor();
+        if is_untouched {
+            self.data = if stored.is_partial { Data::Partial } else { Data::Present };
+            self.is_disposable = stored.is_partial;
+            self.record = stored;
+            return Ok(());
+        }
+
+        // P7: the data may be older than its record, so it gets a new copy number.
+        log_line(format_args!(
+            "{} was restored or moved; it does not count in elections until it has caught up",
+            self.path.display()
+        ));
+        self.claim_with(stored.notes.for_restored_data(), stored.identity, false)
+    }
+
     /// Old data is set aside by renaming the directory.
     fn check_movable(&self) -> Result<(), Error> {
-        let (Ok(own), Ok(state)) = (fs::symlink_metadata(&self.path), fs::metadata(state_dir(&self.path)))
-        else {
+        let Ok(own) = fs::symlink_metadata(&self.path) else { return Ok(()) };
+        let Ok(state) = fs::metadata(state_dir(&self.path)) else { return Ok(()) };
+
+        let problem = if !own.is_dir() {
+            "is a file or a symbolic link; use the path of the directory itself"
+        } else if own.dev() != state.dev() {
+            "is a mount point; use a subdirectory of it"
+        } else {
             return Ok(());
-        };
-        let problem = match (own.is_dir(), own.dev() == state.dev()) {
-            (true, true) => return Ok(()),
-            (true, false) => "is a mount point; use a subdirectory of it",
-            (false, _) => "is a file or a symbolic link; use the path of the directory itself",
         };
         Err(Error::Failed(format!("the data directory {} {problem}", self.path.display())))
     }
 
+    /// The copy number, and the kind of data.
     pub fn state(&self) -> (u64, Data) {
         (self.record.copy, self.data)
     }
@@ -229,6 +249,7 @@ impl DataDir {
     fn store(&mut self, record: Record) -> Result<(), Error> {
         let json = serde_json::to_vec(&record).map_err(|error| Error::Fatal(error.to_string()))?;
         write_durably(&state_dir(&self.path).join(RECORD), &json)?;
+
         self.data = if record.is_partial { Data::Partial } else { Data::Present };
         self.record = record;
         Ok(())
@@ -262,6 +283,7 @@ impl DataDir {
     pub fn note(&mut self, edit: impl FnOnce(&mut Notes)) -> Result<(), Error> {
         let mut record = self.record.clone();
         edit(&mut record.notes);
+
         if record != self.record && matches!(self.data, Data::Present | Data::Partial) {
             return self.store(record);
         }
@@ -289,28 +311,39 @@ impl DataDir {
 
     /// The directories with old data of this service, oldest first.
     pub fn old_directories(&self) -> Vec<PathBuf> {
+        let Some(parent) = self.path.parent() else { return Vec::new() };
+        let Ok(entries) = fs::read_dir(parent) else { return Vec::new() };
+
+        let mut by_time = BTreeMap::new();
+        for entry in entries.flatten() {
+            let path = entry.path();
+            let Some(time) = self.time_in_old_name(&path) else { continue };
+            // An operator's directory may have such a name too.
+            let is_own = fs::read_to_string(self.marker(&path)).is_ok_and(|set| set == self.record.set);
+            if is_own {
+                by_time.insert(time, path);
+            }
+        }
+        by_time.into_values().collect()
+    }
+
+    /// The time in a path of the form `DATA.old-TIME`.
+    fn time_in_old_name(&self, path: &Path) -> Option<u64> {
         let prefix = format!("{}.old-", self.path.display());
-        let entries =
-            self.path.parent().and_then(|parent| fs::read_dir(parent).ok()).into_iter().flatten().flatten();
-        let dated = entries.filter_map(|entry| {
-            let time = entry
-                .path()
-                .to_str()?
-                .strip_prefix(&prefix)
-                .filter(|time| time.len() >= 13)?
-                .parse::<u64>()
-                .ok()?;
-            let set = fs::read_to_string(self.marker(&entry.path())).ok()?;
-            (set == self.record.set).then(|| (time, entry.path()))
-        });
-        std::collections::BTreeMap::from_iter(dated).into_values().collect()
+        let digits = path.to_str()?.strip_prefix(&prefix)?;
+        if digits.len() < TIME_DIGITS {
+            return None;
+        }
+        digits.parse().ok()
     }
 
     /// Deletes the oldest directories beyond `keep_old_data`, leaving room for `coming` more.
     pub async fn prune(&self, coming: usize) -> Result<(), Error> {
         let Some(keep) = self.keep else { return Ok(()) };
         let old = self.old_directories();
-        for path in old.iter().take((old.len() + coming).saturating_sub(keep as usize)) {
+        let excess = (old.len() + coming).saturating_sub(keep as usize);
+
+        for path in old.iter().take(excess) {
             log_line(format_args!("removing {} (keep_old_data = {keep})", path.display()));
             self.external.remove_aside(path).await?;
             remove(path).await?;

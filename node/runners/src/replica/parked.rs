@@ -57,8 +57,14 @@ struct Receipt {
 impl Receipt {
     /// The receipt in `directory`, if it describes `data` and no instance has used that since.
     fn read(directory: &Path, data: &Path) -> Option<Self> {
-        let this: Self = serde_json::from_slice(&fs::read(directory.join(RECEIPT)).ok()?).ok()?;
-        (this.anchor == Some(read_anchor(data)?) && !directory.join(RECORD).exists()).then_some(this)
+        let json = fs::read(directory.join(RECEIPT)).ok()?;
+        let receipt: Self = serde_json::from_slice(&json).ok()?;
+
+        let describes_data = receipt.anchor == Some(read_anchor(data)?);
+        if !describes_data || directory.join(RECORD).exists() {
+            return None;
+        }
+        Some(receipt)
     }
 }
 
@@ -98,17 +104,19 @@ impl Parked {
     /// [`Error::Pending`] while a job or a deletion has the lock.
     fn lock(&self) -> Result<File, Error> {
         let file = File::open(&self.0).map_err(Error::io("open", &self.0))?;
-        flock(&file, FlockOperation::NonBlockingLockExclusive).map(|()| file).map_err(|error| {
-            Error::Pending(format!(
+        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => Ok(file),
+            Err(error) => Err(Error::Pending(format!(
                 "cannot lock {}: {error}; wait for the job that uses it",
                 self.0.display()
-            ))
-        })
+            ))),
+        }
     }
 
     /// The directory itself is removed last, so that an interrupted deletion is found again.
     async fn remove(&self, external: &External) -> Result<(), Error> {
         transfer::remove_records(&self.0)?;
+
         // A replay that was killed leaves this directory read-only.
         let _is_absent =
             fs::set_permissions(self.data().join("pg_tblspc"), fs::Permissions::from_mode(0o700));
@@ -120,6 +128,7 @@ impl Parked {
         if !exists(&self.0)? {
             return Ok(());
         }
+
         let _lock = self.lock()?;
         self.remove(external).await?;
         log_line(format_args!("removed {}", self.0.display()));
@@ -135,8 +144,13 @@ pub(super) async fn exchange<B: Backend>(
 ) -> Result<(), Error> {
     let external = backend.external();
     let exchange = Exchange { data, anchor: B::ANCHOR, external: &external, directive };
-    while exchange.advance(backend.identity().await.as_deref()).await? {}
-    Ok(())
+    loop {
+        // A step may have put another database into the data directory.
+        let identity = backend.identity().await;
+        if !exchange.advance(identity.as_deref()).await? {
+            return Ok(());
+        }
+    }
 }
 
 struct Exchange<'a> {
@@ -149,44 +163,58 @@ struct Exchange<'a> {
 impl Exchange<'_> {
     /// Takes one step, which depends only on the disk. Returns false if none remains. `identity` is that of the present data.
     async fn advance(&self, identity: Option<&str>) -> Result<bool, Error> {
-        let Self { data, external, directive: Directive { set, directories, .. }, .. } = *self;
+        let Self { data, external, directive, .. } = *self;
+        let set = &directive.set;
+
+        // A transfer that has begun is completed, whatever the directive says.
         if let Some(transfer) = Transfer::read(data)? {
             let _locks = external.lock(&state_dir(data))?;
             lock_file::release(data).await?;
-            return transfer.advance(data, external).map(|()| true);
+            transfer.advance(data, external)?;
+            return Ok(true);
         }
-        let Some(order) = directories else { return Ok(false) };
+
+        let Some(order) = &directive.directories else { return Ok(false) };
         let (mut present, owner) = self.examine(identity).await?;
         if owner.as_ref() == Some(set) {
             return Ok(false);
         }
+
         let wanted = Parked::of(data, set);
-        let is_ready = wanted.was_used()? && exists(&wanted.data())?
-            || order.adopts_restored && restored_point(data, set).is_some();
+        let is_parked = wanted.was_used()? && exists(&wanted.data())?;
+        let is_ready = is_parked || (order.adopts_restored && restored_point(data, set).is_some());
         if order.adopts_restored && !is_ready {
             return Err(Error::Failed(format!(
                 "the restored data in {} is missing; mount its file system, or run 'musterctl service restore' with --rollback",
                 wanted.0.display()
             )));
         }
-        let is_named = |owner: &String| order.kept.as_ref() == Some(owner) || order.discarded.contains(owner);
-        match owner.filter(is_named).map(|owner| Parked::of(data, &owner)) {
-            Some(parked) if !parked.was_used()? => {
+
+        // The present data is parked if the order names its set, unless used data of that set is parked already.
+        if let Some(owner) = owner
+            && (order.kept.as_ref() == Some(&owner) || order.discarded.contains(&owner))
+        {
+            let parked = Parked::of(data, &owner);
+            if !parked.was_used()? {
                 lock_file::release(data).await?;
                 parked.delete(external).await.map_err(|error| Error::Failed(error.to_string()))?;
                 Transfer::Park(parked).begin(data)?;
+                return Ok(true);
             }
-            _ if is_ready => {
-                lock_file::release(data).await?;
-                present.set_aside_as_foreign().await?;
-                if let Some(version) = external::major_version(&wanted.data()) {
-                    external.set_aside_foreign(version, clock::wall_now().0)?;
-                }
-                transfer::remove_records(&state_dir(data))?;
-                Transfer::Unpark(wanted).begin(data)?;
-            }
-            _ => return Ok(false),
         }
+
+        if !is_ready {
+            return Ok(false);
+        }
+
+        // `Transfer::Unpark` needs an empty data directory without records.
+        lock_file::release(data).await?;
+        present.set_aside_as_foreign().await?;
+        if let Some(version) = external::major_version(&wanted.data()) {
+            external.set_aside_foreign(version, clock::wall_now().0)?;
+        }
+        transfer::remove_records(&state_dir(data))?;
+        Transfer::Unpark(wanted).begin(data)?;
         Ok(true)
     }
 
@@ -196,11 +224,14 @@ impl Exchange<'_> {
         let recorded = data_dir::owner(self.data).ok().flatten().map(|owner| owner.set);
         let set = recorded.unwrap_or_else(|| self.directive.set.clone());
         let mut present = DataDir::open(self.data, self.anchor, &set, identity, None)?;
-        let owner = match present.state().1 {
+
+        let (_, data) = present.state();
+        let owner = match data {
             Data::Present | Data::Partial => Some(set),
             Data::Foreign => Receipt::read(&state_dir(self.data), self.data).map(|receipt| receipt.set),
             Data::Empty | Data::Unknown => None,
         };
+
         present.attach(self.external.clone(), None).await?;
         Ok((present, owner))
     }
@@ -217,13 +248,19 @@ pub(super) async fn sweep(
     loop {
         sleep(SWEEP_INTERVAL).await;
         let sets = directives.borrow().as_ref().map(|directive| disposable(directive, &reports.borrow()));
+
         let data = data.clone();
         let external = external.clone();
         let runtime = tokio::runtime::Handle::current();
         // The worker thread must serve the agent while the disk hangs.
         let work = move || runtime.block_on(delete_all(&data, &external, &sets.unwrap_or_default()));
         let failures = tokio::task::spawn_blocking(work).await.unwrap_or_default();
-        failures.iter().filter(|failure| !reported.contains(*failure)).for_each(log_line);
+
+        for failure in &failures {
+            if !reported.contains(failure) {
+                log_line(failure);
+            }
+        }
         reported = failures;
     }
 }
@@ -233,6 +270,7 @@ fn disposable(directive: &Directive, own: &Report) -> Vec<String> {
     let is_replicated =
         own.data == Data::Present && matches!(own.activity, Activity::Primary | Activity::Streaming);
     let mut sets = vec![TEST.to_owned(), DUMP.to_owned()];
+
     if let Some(DirectoryOrder { kept, discarded, .. }) = &directive.directories
         && is_replicated
     {

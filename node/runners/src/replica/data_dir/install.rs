@@ -45,8 +45,10 @@ impl DataDir {
         self.locks = external.lock(&state_dir(&self.path))?;
         self.external = external;
         self.recover().await?;
+
         // The file system of the data directory may be missing.
-        if let Some(version) = version.filter(|_| self.data == Data::Empty)
+        if self.data == Data::Empty
+            && let Some(version) = version
             && self.external.is_used_by(version)?
         {
             self.data = Data::Foreign;
@@ -72,7 +74,9 @@ impl DataDir {
     }
 
     pub(super) fn clear_journal(&self) -> Result<(), Error> {
-        match fs::remove_file(self.journal_path()).and_then(|()| sync_directory(&state_dir(&self.path))) {
+        let removed =
+            fs::remove_file(self.journal_path()).and_then(|()| sync_directory(&state_dir(&self.path)));
+        match removed {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(Error::io("remove", &self.journal_path())(error))
             }
@@ -82,27 +86,38 @@ impl DataDir {
 
     /// Whether the data was installed, but not claimed. No server has run on it.
     pub(super) fn is_unclaimed(&self) -> Result<bool, Error> {
-        let journal = self.read_journal()?;
-        Ok(
-            matches!(journal, Some(Journal::Installing { anchor: Some(anchor), .. }) if Some(anchor) == self.read_anchor()),
-        )
+        match self.read_journal()? {
+            Some(Journal::Installing { anchor: Some(anchor), .. }) => Ok(self.read_anchor() == Some(anchor)),
+            _ => Ok(false),
+        }
     }
 
     /// Finishes or undoes an interrupted operation.
     async fn recover(&self) -> Result<(), Error> {
         let exists = |path: &Path| path.try_exists().map_err(Error::io("read", path));
-        match self.read_journal()? {
-            None => return Ok(()),
-            Some(Journal::SettingAside(old)) if exists(&old)? => self.external.set_aside(&old)?,
-            Some(Journal::Keeping(old)) if !exists(&old)? => self.external.remove_aside(&old).await?,
-            Some(Journal::Installing { entries, .. })
-                if is_empty(&self.path).map_err(Error::io("read", &self.path))? =>
-            {
-                for entry in entries {
-                    remove(&entry).await?;
+        let Some(journal) = self.read_journal()? else { return Ok(()) };
+
+        match journal {
+            Journal::SettingAside(old) => {
+                // The data directory was renamed, so its entries must follow.
+                if exists(&old)? {
+                    self.external.set_aside(&old)?;
                 }
             }
-            Some(_) => {}
+            Journal::Keeping(old) => {
+                // The copies of the entries are useless without that of the data directory.
+                if !exists(&old)? {
+                    self.external.remove_aside(&old).await?;
+                }
+            }
+            Journal::Installing { entries, .. } => {
+                // The new data directory was not put in place, so nothing refers to its entries.
+                if is_empty(&self.path).map_err(Error::io("read", &self.path))? {
+                    for entry in entries {
+                        remove(&entry).await?;
+                    }
+                }
+            }
         }
         self.clear_journal()
     }
@@ -111,6 +126,7 @@ impl DataDir {
     pub async fn incoming(&self) -> Result<PathBuf, Error> {
         self.locks.verify()?;
         self.recover().await?;
+
         let incoming = state_dir(&self.path).join(INCOMING);
         remove(&incoming).await?;
         self.external.prepare_incoming().await?;
@@ -132,17 +148,26 @@ impl DataDir {
         if let Some(version) = external::major_version(&incoming) {
             self.external.set_aside_foreign(version, clock::wall_now().0)?;
         }
+
+        // The journal precedes the first move, so that the next run can undo the moves, or claim the data.
         let links = self.external.links(&incoming, external::incoming)?;
-        let entries = links.iter().flat_map(|link| link.entries.iter().map(|name| link.directory.join(name)));
-        let anchor =
-            self.anchor.strip_prefix(&self.path).ok().and_then(|name| read_anchor(&incoming.join(name)));
-        self.write_journal(&Journal::Installing { anchor, entries: entries.collect() })?;
+        let mut entries = Vec::new();
+        for link in &links {
+            entries.extend(link.entries.iter().map(|name| link.directory.join(name)));
+        }
+        let anchor_name = self.anchor.strip_prefix(&self.path).ok();
+        let anchor = anchor_name.and_then(|name| read_anchor(&incoming.join(name)));
+        self.write_journal(&Journal::Installing { anchor, entries })?;
+
         for link in links {
             let from = external::incoming(&link.directory);
-            link.entries.iter().try_for_each(|name| external::move_entry(name, &from, &link.directory))?;
+            for name in &link.entries {
+                external::move_entry(name, &from, &link.directory)?;
+            }
             link.point_to(&link.directory)?;
         }
         self.external.discard_incoming().await?;
+
         rename_durably(&incoming, &self.path).map_err(Error::io("create", &self.path))
     }
 
@@ -151,7 +176,8 @@ impl DataDir {
     pub async fn make_room(&self) -> Result<(), Error> {
         let is_own =
             matches!(self.data, Data::Present | Data::Partial) && self.record.anchor == self.read_anchor();
-        self.prune(usize::from(is_own && !self.is_disposable)).await
+        let adds_directory = is_own && !self.is_disposable;
+        self.prune(usize::from(adds_directory)).await
     }
 
     /// Empties the data directory for another set. Its contents are never deleted.
@@ -170,6 +196,7 @@ impl DataDir {
                     remove(&link.directory.join(name)).await?;
                 }
             }
+
             // A directory that is half deleted would look like foreign data.
             let discarded = state_dir(&self.path).join("discarded");
             remove(&discarded).await?;
@@ -180,13 +207,17 @@ impl DataDir {
             // Files that have appeared since the directory was found empty are not this service's.
             let is_own = matches!(self.data, Data::Present | Data::Partial) && is_known;
             let old = self.old_name(if is_own { "old" } else { "foreign" })?;
+
             self.write_journal(&Journal::SettingAside(old.clone()))?;
             rename_durably(&self.path, &old).map_err(Error::io("rename", &self.path))?;
             self.data = Data::Empty;
             self.is_disposable = false;
             log_line(format_args!("the previous data is kept in {}", old.display()));
+
+            // This moves the entries in the other directories, as it would after a crash.
             self.recover().await?;
         }
+
         self.data = Data::Empty;
         self.is_disposable = false;
         remove(&state_dir(&self.path).join("discarded")).await
@@ -197,6 +228,7 @@ impl DataDir {
         if self.keep == Some(0) {
             return Ok(());
         }
+
         self.prune(1).await?;
         let incoming = self.incoming().await?;
         if let Err(error) = self.copy_all(&incoming).await {
@@ -206,6 +238,7 @@ impl DataDir {
                 self.path.display()
             )));
         }
+
         let old = self.old_name("old")?;
         self.write_journal(&Journal::Keeping(old.clone()))?;
         // The links of the copy still point to the originals.
@@ -215,6 +248,7 @@ impl DataDir {
                 .map_err(Error::io("create", &kept))?;
             link.point_to(&kept)?;
         }
+
         rename_durably(&incoming, &old).map_err(Error::io("create", &old))?;
         log_line(format_args!("the diverged data is kept in {}", old.display()));
         self.clear_journal()
@@ -238,20 +272,23 @@ async fn copy_directory(source: &Path, target: &Path) -> Result<(), Error> {
         process::run(process::command(name).args(options).args(paths), COPY_TIME).await?.success(name)
     };
     let require_space = |bytes: u64| {
-        let disk = nix::sys::statvfs::statvfs(target).ok();
-        match disk.map(|disk| disk.blocks_available().saturating_mul(disk.fragment_size())) {
-            Some(free) if free < bytes.saturating_add(SPARE_BYTES) => {
-                Err(Error::Failed(format!("the disk of {} has too little free space", source.display())))
-            }
-            Some(_) | None => Ok(()),
+        let Ok(disk) = nix::sys::statvfs::statvfs(target) else { return Ok(()) };
+        let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+        if free < bytes.saturating_add(SPARE_BYTES) {
+            return Err(Error::Failed(format!("the disk of {} has too little free space", source.display())));
         }
+        Ok(())
     };
-    if run("cp", &["-a", "--reflink=always", "-T"], &[source, target]).await.is_err() {
+
+    let is_cloned = run("cp", &["-a", "--reflink=always", "-T"], &[source, target]).await.is_ok();
+    if !is_cloned {
         let usage = run("du", &["-sk"], &[source]).await?;
         let kib = usage.split_whitespace().next().and_then(|number| number.parse::<u64>().ok());
         require_space(kib.unwrap_or(0).saturating_mul(1024))?;
         run("cp", &["-a", "--reflink=auto", "-T"], &[source, target]).await?;
     }
+
+    // A clone too must leave room for the WAL that follows.
     require_space(0)?;
     run("sync", &["--file-system"], &[target]).await.map(drop)
 }

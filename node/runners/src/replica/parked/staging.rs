@@ -36,9 +36,10 @@ pub(crate) struct Staging {
 fn usable_bytes(path: &Path) -> Option<u64> {
     // A file system without a fixed size reports no blocks.
     let disk = nix::sys::statvfs::statvfs(path).ok().filter(|disk| disk.blocks() > 0)?;
-    let [free, total] =
-        [disk.blocks_available(), disk.blocks()].map(|it| it.saturating_mul(disk.fragment_size()));
-    Some(free.saturating_sub(RESERVE_BYTES.min(total / 10)))
+    let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+    let total = disk.blocks().saturating_mul(disk.fragment_size());
+    let reserve = RESERVE_BYTES.min(total / 10);
+    Some(free.saturating_sub(reserve))
 }
 
 impl Staging {
@@ -50,6 +51,8 @@ impl Staging {
             let cause = format!("the result of this restore was already used in {}", data.display());
             return Err(Error::Failed(format!("{cause}; start another restore")));
         }
+
+        // The runner holds the lock while it deletes the files of an earlier attempt.
         let deadline = task_clock::now() + LOCK_TIME;
         loop {
             match parked.delete(&external).await {
@@ -57,6 +60,7 @@ impl Staging {
                 result => break result?,
             }
         }
+
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&parked.0).map_err(|error| {
             let remedy = "the task's user must own the parent of the data directory";
             Error::Failed(format!("cannot create {}: {error}; {remedy}", parked.0.display()))
@@ -90,8 +94,10 @@ impl Staging {
         external::aside(directory, &self.parked.0)
     }
 
+    /// The directories that receive the data.
     fn places(&self) -> impl Iterator<Item = PathBuf> {
-        std::iter::once(self.data()).chain(self.external.tablespaces.iter().map(|it| self.tablespace(it)))
+        let tablespaces = self.external.tablespaces.iter().map(|directory| self.tablespace(directory));
+        std::iter::once(self.data()).chain(tablespaces)
     }
 
     /// Removes the data that was restored so far.
@@ -104,17 +110,22 @@ impl Staging {
 
     /// The cause and the remedy, if all disks together cannot hold data of this size.
     pub fn lack_of_space(&self, bytes: u64) -> Option<String> {
-        let disks = self.places().map(|place| Some((device::of(&place)?, usable_bytes(&place)?)));
-        let disks: BTreeMap<u64, u64> = disks.collect::<Option<_>>()?;
-        let free = disks.values().fold(0, |sum: u64, free| sum.saturating_add(*free));
-        (free < bytes).then(|| {
-            format!(
-                "there is too little space in {}: the restore needs {} MiB, and {} MiB are available; free some space",
-                self.parked.0.parent().unwrap_or(&self.parked.0).display(),
-                bytes.div_ceil(1 << 20),
-                free >> 20
-            )
-        })
+        // Several places may share a disk, which counts once.
+        let mut usable_by_device = BTreeMap::new();
+        for place in self.places() {
+            usable_by_device.insert(device::of(&place)?, usable_bytes(&place)?);
+        }
+
+        let free = usable_by_device.into_values().fold(0, u64::saturating_add);
+        if free >= bytes {
+            return None;
+        }
+        Some(format!(
+            "there is too little space in {}: the restore needs {} MiB, and {} MiB are available; free some space",
+            self.parked.0.parent().unwrap_or(&self.parked.0).display(),
+            bytes.div_ceil(1 << 20),
+            free >> 20
+        ))
     }
 
     /// Cancels the work with [`Error::Full`] before it fills a disk.
@@ -142,6 +153,7 @@ impl Staging {
         remove(&self.work()).await?;
         let mut sync = process::command("sync");
         process::run(sync.arg("--file-system").args(self.places()), SYNC_TIME).await?.success("sync")?;
+
         let receipt = Receipt { set: self.set.clone(), anchor: read_anchor(&self.data()), point };
         let json = serde_json::to_vec(&receipt).map_err(|error| Error::Failed(error.to_string()))?;
         write_durably(&self.parked.0.join(RECEIPT), &json)

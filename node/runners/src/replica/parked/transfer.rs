@@ -30,7 +30,8 @@ fn journal(data: &Path) -> PathBuf {
 }
 
 fn remove_durably(path: &Path) -> Result<(), Error> {
-    match fs::remove_file(path).and_then(|()| path.parent().map_or(Ok(()), sync_directory)) {
+    let removed = fs::remove_file(path).and_then(|()| path.parent().map_or(Ok(()), sync_directory));
+    match removed {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("remove", path)(error)),
         Ok(()) | Err(_) => Ok(()),
     }
@@ -44,7 +45,8 @@ pub(super) fn remove_records(directory: &Path) -> Result<(), Error> {
 fn move_record(from: &Path, to: &Path) -> Result<bool, Error> {
     for name in RECORDS {
         if exists(&from.join(name))? {
-            return external::move_entry(name.as_ref(), from, to).map(|()| true);
+            external::move_entry(name.as_ref(), from, to)?;
+            return Ok(true);
         }
     }
     Ok(false)
@@ -52,7 +54,10 @@ fn move_record(from: &Path, to: &Path) -> Result<bool, Error> {
 
 /// Moves one entry, or the link after the last one.
 fn move_link(link: &Link, from: &Path, to: &Path) -> Result<(), Error> {
-    link.entries.first().map_or_else(|| link.point_to(to), |name| external::move_entry(name, from, to))
+    match link.entries.first() {
+        Some(name) => external::move_entry(name, from, to),
+        None => link.point_to(to),
+    }
 }
 
 impl Transfer {
@@ -80,36 +85,44 @@ impl Transfer {
     }
 }
 
+/// Makes the first change that the disk still lacks.
 fn park(parked: &Parked, data: &Path, external: &External) -> Result<(), Error> {
     if !exists(&parked.0)? {
-        external::create(&parked.0)
-    } else if !exists(&parked.data())? {
-        rename_durably(data, &parked.data()).map_err(Error::io("rename", data))
-    } else if let Some(link) = external.links(&parked.data(), Path::to_owned)?.first() {
+        return external::create(&parked.0);
+    }
+    if !exists(&parked.data())? {
+        return rename_durably(data, &parked.data()).map_err(Error::io("rename", data));
+    }
+
+    if let Some(link) = external.links(&parked.data(), Path::to_owned)?.first() {
         let place = external::aside(&link.directory, &parked.0);
         external::create(&place)?;
-        move_link(link, &link.directory, &place)
-    } else if move_record(&state_dir(data), &parked.0)? {
-        Ok(())
-    } else {
-        log_line(format_args!("moved the previous data to {}", parked.data().display()));
-        remove_durably(&journal(data))
+        return move_link(link, &link.directory, &place);
     }
+    if move_record(&state_dir(data), &parked.0)? {
+        return Ok(());
+    }
+
+    log_line(format_args!("moved the previous data to {}", parked.data().display()));
+    remove_durably(&journal(data))
 }
 
+/// Like [`park`], in the other direction.
 fn unpark(parked: &Parked, data: &Path, external: &External) -> Result<(), Error> {
     let place = |directory: &Path| external::aside(directory, &parked.0);
     if let Some(link) = external.links(&parked.data(), place)?.first() {
-        move_link(link, &place(&link.directory), &link.directory)
-    } else if move_record(&parked.0, &state_dir(data))? {
-        Ok(())
-    } else if exists(&parked.data())? {
-        rename_durably(&parked.data(), data).map_err(Error::io("create", data))
-    } else {
-        for directory in external.directories().map(place).chain([parked.0.clone()]) {
-            let _is_absent = fs::remove_dir(directory);
-        }
-        log_line(format_args!("moved {} to {}", parked.data().display(), data.display()));
-        remove_durably(&journal(data))
+        return move_link(link, &place(&link.directory), &link.directory);
     }
+    if move_record(&parked.0, &state_dir(data))? {
+        return Ok(());
+    }
+    if exists(&parked.data())? {
+        return rename_durably(&parked.data(), data).map_err(Error::io("create", data));
+    }
+
+    for directory in external.directories().map(place).chain([parked.0.clone()]) {
+        let _is_absent = fs::remove_dir(directory);
+    }
+    log_line(format_args!("moved {} to {}", parked.data().display(), data.display()));
+    remove_durably(&journal(data))
 }

@@ -116,6 +116,7 @@ impl RoleCommands {
             error = self.server.exited() => Err(error),
             outcome = self.commands.run(verb, directive, self.is_unfilled, limit) => outcome,
         };
+
         if let (Verb::Inspect, Ok(Outcome::Done(text))) = (verb, &outcome) {
             self.record_inspection(text);
         }
@@ -152,7 +153,8 @@ impl RoleCommands {
         match self.run(verb, directive).await? {
             Outcome::Done(output) => Ok((read(verb, &output)?, None)),
             Outcome::NeedsCopy { reason, output } => {
-                Ok((read(verb, &output).map_err(|_| refuse_copy(verb, &reason))?, Some(reason)))
+                let reading = read(verb, &output).map_err(|_| refuse_copy(verb, &reason))?;
+                Ok((reading, Some(reason)))
             }
         }
     }
@@ -176,8 +178,11 @@ impl RoleCommands {
     /// Records a fault of the standby, and returns whether it has lasted long enough to be a problem.
     fn note_fault(&mut self, directive: &Directive) -> bool {
         let now = task_clock::now();
-        let known = self.fault.filter(|(timeline, _)| *timeline == directive.timeline);
-        let (_, since) = *self.fault.insert(known.unwrap_or((directive.timeline, now)));
+        let since = match self.fault {
+            Some((timeline, since)) if timeline == directive.timeline => since,
+            Some(_) | None => now,
+        };
+        self.fault = Some((directive.timeline, since));
         now >= since + FAULT_GRACE
     }
 
@@ -187,37 +192,57 @@ impl RoleCommands {
     }
 
     async fn observe_standby(&mut self, directive: &Directive) -> Result<Observation, Error> {
+        // Another timeline is left to the supervisor, which must check the copy's history first (P8).
         let is_outdated = self.applied.as_ref().is_some_and(|applied| {
             applied.timeline == directive.timeline && *applied != Assignment::from(directive)
         });
-        let mut problem = None;
+        let mut follow_failure = None;
         if is_outdated && directive.upstream().is_some() && self.copy_request.is_none() {
             match self.run_follow(directive).await {
-                Err(Error::Failed(failure)) => problem = Some(failure),
+                Err(Error::Failed(failure)) => follow_failure = Some(failure),
                 result => result?,
             }
         }
+
         if self.copy_request.is_none() {
             match self.run(self.observation_verb(), directive).await? {
                 Outcome::Done(text) => {
                     let reading = read(Verb::Position, &text)?;
-                    let position = Some(reading.position).filter(|_| reading.is_streaming);
-                    self.highest = self.highest.max(position);
-                    let sample = Sample { position, is_streaming: reading.is_streaming, ..Sample::default() };
-                    let fault = problem.or(reading.problem);
-                    self.fault = self.fault.filter(|_| fault.is_some());
-                    let is_lasting = fault.is_some() && self.note_fault(directive);
-                    let (message, problem) = if is_lasting { (None, fault) } else { (fault, None) };
-                    return Ok(Observation { sample, message, problem, doubt: None });
+                    return Ok(self.take_standby_reading(reading, follow_failure, directive));
                 }
+                // P12: a request that comes with a position makes the copy unverified.
                 Outcome::NeedsCopy { reason, output } if output::parse(&output).is_ok() => {
                     return Ok(Observation { doubt: Some(reason), ..Observation::default() });
                 }
                 Outcome::NeedsCopy { reason, .. } => self.request_copy(reason),
             }
         }
+
         let sample = Sample { needs_copy: true, ..Sample::default() };
         Ok(Observation { sample, message: self.copy_request.clone(), ..Observation::default() })
+    }
+
+    /// Records a standby's position and its fault, which is only a message until it has lasted for [`FAULT_GRACE`].
+    fn take_standby_reading(
+        &mut self,
+        reading: Reading,
+        follow_failure: Option<String>,
+        directive: &Directive,
+    ) -> Observation {
+        let position = reading.is_streaming.then_some(reading.position);
+        self.highest = self.highest.max(position);
+        let sample = Sample { position, is_streaming: reading.is_streaming, ..Sample::default() };
+        let mut observation = Observation { sample, ..Observation::default() };
+
+        let fault = follow_failure.or(reading.problem);
+        if fault.is_none() {
+            self.fault = None;
+        } else if self.note_fault(directive) {
+            observation.problem = fault;
+        } else {
+            observation.message = fault;
+        }
+        observation
     }
 }
 
@@ -289,13 +314,18 @@ impl Backend for RoleCommands {
         if self.server.is_started() {
             return Ok(());
         }
+
         let entries = std::fs::read_dir(&self.data).map_err(Error::io("read", &self.data))?;
-        let is_empty = entries.into_iter().all(|entry| entry.is_ok_and(|e| e.file_name() == Self::ANCHOR));
+        let is_empty =
+            entries.into_iter().all(|entry| entry.is_ok_and(|entry| entry.file_name() == Self::ANCHOR));
         // A copy whose installation failed has left the previous data in place.
-        self.is_unfilled &= is_empty;
+        if !is_empty {
+            self.is_unfilled = false;
+        }
         self.applied = None;
         self.highest = None;
         self.inspected = None;
+
         let mut command = self.commands.command(&self.server_command, directive, is_empty)?;
         self.server.spawn(&mut command).map(drop)
     }
@@ -303,12 +333,15 @@ impl Backend for RoleCommands {
     async fn detach(&mut self, directive: &Directive) -> Result<Response, Error> {
         self.applied = None;
         let (Reading { position, .. }, doubt) = self.read_detached(Verb::Status, directive).await?;
-        let loss = self.highest.filter(|highest| position < *highest).map(|highest| {
-            format!(
+
+        // P12: a position below one that this server has reported does not count.
+        let loss = match self.highest {
+            Some(highest) if position < highest => Some(format!(
                 "{} printed {position}, but the server had reached {highest}, so it has lost records",
                 Verb::Status
-            )
-        });
+            )),
+            Some(_) | None => None,
+        };
         Ok(Response { position, doubt: doubt.or(loss) })
     }
 
@@ -318,6 +351,7 @@ impl Backend for RoleCommands {
         }
         self.start(directive).await?;
         self.copy_request = None;
+
         match self.run_follow(directive).await {
             // The message stays in the report during the next attempt, which may be the long one.
             Err(Error::Pending(_)) if self.is_unfilled => {
@@ -339,10 +373,13 @@ impl Backend for RoleCommands {
     }
 
     async fn barrier(&mut self, directive: &Directive) -> Result<Position, Error> {
+        // P10: `promote` also applies a changed quorum, which must precede the position.
         if self.applied != Some(directive.into()) {
             self.promote(directive).await?;
         }
-        let position = read(Verb::Position, &self.output(Verb::Position, directive).await?)?.position;
+
+        let text = self.output(Verb::Position, directive).await?;
+        let position = read(Verb::Position, &text)?.position;
         if position.timeline != directive.timeline {
             // The next attempt runs `promote` again, which restores a record that a client has removed.
             self.applied = None;
@@ -360,6 +397,7 @@ impl Backend for RoleCommands {
         if matches!(activity, Activity::Connecting | Activity::Streaming) {
             return self.observe_standby(directive).await;
         }
+
         let is_primary = activity == Activity::Primary && matches!(directive.order, Order::Lead { .. });
         let (reading, doubt) = if is_primary {
             match self.output(self.observation_verb(), directive).await {
@@ -370,6 +408,7 @@ impl Backend for RoleCommands {
         } else {
             self.read_detached(Verb::Position, directive).await?
         };
+
         let sample = Sample {
             position: Some(reading.position),
             is_source: is_primary,

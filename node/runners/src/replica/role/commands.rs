@@ -21,8 +21,10 @@ const NOT_READY: i32 = 75;
 const FULL: i32 = 69;
 /// The exit status with which a standby asks for a full copy.
 const NEEDS_COPY: i32 = 76;
-/// The pause after a command was not ready grows by the first of these, up to the second.
-const NOT_READY_PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
+/// The pause after a command was not ready grows by this much.
+const PAUSE_STEP: Duration = Duration::from_millis(5);
+/// The limit of that pause.
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// One of the commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,28 +106,35 @@ impl Commands {
         };
         let mut command = self.command(argv, directive, is_empty)?;
         command.env("MUSTER_INSPECT", if verb == Verb::Inspect { "1" } else { "" });
+
         let output = process::run(&mut command, limit).await;
         let output = output.map_err(|error| Error::Failed(format!("{verb}: {error}")))?;
         let output = self.without_secrets(output);
         let reason = output.stderr.lines().map(printable).rfind(|line| !line.is_empty());
+
         if output.status.code() == Some(NOT_READY) {
             // The runner repeats a pending step at once, and each attempt starts several processes.
             task_clock::sleep(self.pause).await;
-            self.pause = (self.pause + NOT_READY_PAUSES.0).min(NOT_READY_PAUSES.1);
+            self.pause = (self.pause + PAUSE_STEP).min(LONGEST_PAUSE);
             return Err(Error::Pending(reason.unwrap_or_else(|| format!("{verb} is not ready"))));
         }
         self.pause = Duration::ZERO;
-        if output.status.code() == Some(NEEDS_COPY) {
-            let reason = reason.unwrap_or_else(|| format!("{verb} gave no reason"));
-            return Ok(Outcome::NeedsCopy { reason, output: output.stdout });
+
+        match output.status.code() {
+            Some(NEEDS_COPY) => {
+                let reason = reason.unwrap_or_else(|| format!("{verb} gave no reason"));
+                Ok(Outcome::NeedsCopy { reason, output: output.stdout })
+            }
+            Some(FULL) => {
+                let reason =
+                    reason.unwrap_or_else(|| "the server has reached its connection limit".to_owned());
+                Err(Error::Full(reason))
+            }
+            _ => match output.success(&verb.to_string()) {
+                Ok(text) => Ok(Outcome::Done(text)),
+                Err(error) => Err(Error::Failed(printable(&error.to_string()))),
+            },
         }
-        if output.status.code() == Some(FULL) {
-            return Err(Error::Full(
-                reason.unwrap_or_else(|| "the server has reached its connection limit".to_owned()),
-            ));
-        }
-        let result = output.success(&verb.to_string());
-        result.map(Outcome::Done).map_err(|error| Error::Failed(printable(&error.to_string())))
     }
 
     pub fn has_probe(&self) -> bool {
@@ -142,10 +151,10 @@ impl Commands {
         if output.as_ref().is_ok_and(|output| matches!(output.status.code(), Some(NOT_READY | FULL))) {
             return Err(None);
         }
-        output.and_then(|output| output.success("role.probe")).map(drop).map_err(|error| {
-            let cause = printable(&error.to_string());
-            Some(format!("{cause}; check the firewall, the server's listening address and the password"))
-        })
+
+        let Err(error) = output.and_then(|output| output.success("role.probe")) else { return Ok(()) };
+        let cause = printable(&error.to_string());
+        Err(Some(format!("{cause}; check the firewall, the server's listening address and the password")))
     }
 }
 
@@ -159,16 +168,17 @@ fn variables(directive: &Directive, is_empty: bool) -> [(&'static str, String); 
     let flag = |is_set: bool| if is_set { "1" } else { "" }.to_owned();
     let peers: Vec<_> = directive.peers.iter().map(|(id, address)| format!("{id}={address}")).collect();
     let quorum: Vec<_> = directive.quorum.members.iter().map(ToString::to_string).collect();
-    let own = directive.peers.get(&directive.member).into_iter().chain(&directive.further_addresses);
+    let advertised = directive.peers.get(&directive.member);
+    let own_addresses: Vec<_> =
+        advertised.into_iter().chain(&directive.further_addresses).map(String::as_str).collect();
+    let primary_address = primary.and_then(|id| directive.peers.get(&id));
+
     [
-        ("MUSTER_ADDRESSES", own.map(String::as_str).collect::<Vec<_>>().join(" ")),
+        ("MUSTER_ADDRESSES", own_addresses.join(" ")),
         ("MUSTER_INSTANCE", directive.member.to_string()),
         ("MUSTER_PEERS", peers.join(" ")),
         ("MUSTER_PRIMARY", primary.map(|id| id.to_string()).unwrap_or_default()),
-        (
-            "MUSTER_PRIMARY_ADDRESS",
-            primary.and_then(|id| directive.peers.get(&id)).cloned().unwrap_or_default(),
-        ),
+        ("MUSTER_PRIMARY_ADDRESS", primary_address.cloned().unwrap_or_default()),
         ("MUSTER_TIMELINE", directive.timeline.to_string()),
         ("MUSTER_CONFIRMED_BY", directive.quorum.confirmed_by.to_string()),
         ("MUSTER_QUORUM", quorum.join(" ")),

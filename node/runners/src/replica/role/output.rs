@@ -37,9 +37,11 @@ pub(super) fn parse(text: &str) -> Result<Reading, String> {
     if text.len() > MAX_BYTES {
         return Err(format!("it is longer than {MAX_BYTES} bytes"));
     }
+
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let first = lines.next().ok_or("it is empty; expected \"TIMELINE OFFSET\"")?;
     let position = position(first).ok_or_else(|| unexpected(first, "\"TIMELINE OFFSET\""))?;
+
     let mut reading = Reading { position, ..Reading::default() };
     for line in lines {
         match line.split_once([' ', '\t']).unwrap_or((line, "")) {
@@ -71,6 +73,7 @@ pub(super) fn redacted(text: &str, redact: impl Fn(&str) -> String) -> String {
     if parse(text).is_err() {
         return redact(text);
     }
+
     let lines = text.lines().map(|line| match line.trim().split_once([' ', '\t']) {
         Some((kind @ ("problem" | "unsaved"), text)) => format!("{kind} {}", redact(text)),
         _ => line.to_owned(),
@@ -83,7 +86,11 @@ fn unexpected(line: &str, expected: &str) -> String {
 }
 
 fn number(word: &str) -> Option<u64> {
-    word.parse().ok().filter(|_| word.bytes().all(|byte| byte.is_ascii_digit()))
+    // `parse` alone would accept a plus sign.
+    if !word.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    word.parse().ok()
 }
 
 fn position(line: &str) -> Option<Position> {
@@ -96,7 +103,8 @@ fn standbys(list: &str) -> Option<BTreeMap<MemberId, u64>> {
     let mut all = BTreeMap::new();
     for word in list.split_ascii_whitespace() {
         let (id, lag) = word.split_once('=')?;
-        if all.insert(number(id)?, number(lag)?).is_some() || all.len() > MAX_MEMBERS {
+        let is_duplicate = all.insert(number(id)?, number(lag)?).is_some();
+        if is_duplicate || all.len() > MAX_MEMBERS {
             return None;
         }
     }

@@ -186,6 +186,7 @@ impl Postgres {
             ))
         })?;
         let superuser_password = secret(SUPERUSER_PASSWORD_VARIABLE);
+
         let mut layout =
             Layout { password, superuser_password, ..Layout::without_passwords(spec, &config.data)? };
         let Some(name) = &spec.tls_authority else {
@@ -271,13 +272,14 @@ impl Backend for Postgres {
     /// The system identifier, which is the first field of the control file in every version.
     async fn identity(&mut self) -> Option<String> {
         let mut bytes = [0; 8];
-        std::fs::File::open(self.layout.data.join(Self::ANCHOR)).ok()?.read_exact(&mut bytes).ok()?;
+        let mut control_file = std::fs::File::open(self.layout.data.join(Self::ANCHOR)).ok()?;
+        control_file.read_exact(&mut bytes).ok()?;
         Some(u64::from_ne_bytes(bytes).to_string())
     }
 
     fn has_left_recovery(&self) -> bool {
-        self.layout.standby_signal().try_exists().is_ok_and(|exists| !exists)
-            && self.layout.data.join(Self::ANCHOR).exists()
+        let lacks_signal = self.layout.standby_signal().try_exists().is_ok_and(|exists| !exists);
+        lacks_signal && self.layout.data.join(Self::ANCHOR).exists()
     }
 
     async fn create(&mut self, _: &Directive, target: &Path) -> Result<(), Error> {
@@ -298,14 +300,16 @@ impl Backend for Postgres {
         self.provide_certificate(directive)?;
         adopt::check_autostart(&self.layout.data)?;
         lock_file::release(&self.layout.data).await?;
-        let source = tools::inspect_primary(&self.layout, upstream(directive)?, &[]).await?;
+
+        let host = upstream(directive)?;
+        let source = tools::inspect_primary(&self.layout, host, &[]).await?;
         if source.timeline != Some(directive.timeline) {
             return Err(Error::Failed(format!(
                 "the primary is not on timeline {} yet; the data is left unchanged until it is",
                 directive.timeline
             )));
         }
-        copy::check_tablespaces(&self.layout, upstream(directive)?).await
+        copy::check_tablespaces(&self.layout, host).await
     }
 
     async fn rewind(&mut self, directive: &Directive) -> Result<(), Error> {
@@ -319,7 +323,8 @@ impl Backend for Postgres {
 
     async fn detach(&mut self, directive: &Directive) -> Result<Response, Error> {
         self.probe_archive(directive, false);
-        Ok(Response { position: self.stop_receiving(directive).await?, doubt: None })
+        let position = self.stop_receiving(directive).await?;
+        Ok(Response { position, doubt: None })
     }
 
     fn log_bound(&self) -> Option<Position> {
@@ -345,15 +350,20 @@ impl Backend for Postgres {
         self.probe_session().await;
         self.follow_lineage(directive);
         let passwords = self.take_passwords(directive);
+
         let mut observation = match self.role {
             Role::Primary => self.observe_primary(directive).await?,
             Role::Detached | Role::Following(_) => self.observe_standby(directive).await?,
         };
-        observation.problem = passwords.err().map(|error| error.to_string()).or(observation.problem);
+        if let Err(error) = passwords {
+            observation.problem = Some(error.to_string());
+        }
+
         self.probe_archive(directive, self.role == Role::Primary || observation.sample.position.is_some());
         if !self.running.is_ready {
             return Ok(observation);
         }
+
         self.add_slots(directive, &mut observation).await?;
         self.add_health(directive, &mut observation).await?;
         Ok(observation)
@@ -392,6 +402,7 @@ impl Backend for Postgres {
         self.archiver.probe = None;
         self.outcomes.forget(Test::ArchiveRead);
         self.outcomes.set_findings(Vec::new());
+
         if self.role == Role::Primary {
             self.checkpoint_before_shutdown().await;
         }

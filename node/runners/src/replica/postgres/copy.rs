@@ -35,6 +35,7 @@ impl Postgres {
     ) -> Result<(), Error> {
         let layout = &self.layout;
         let host = upstream(directive)?;
+
         let mut note = String::new();
         if let Some(repository) = &directive.settings.copy.pgbackrest {
             match pgbackrest::restore(layout, repository, directive, target, progress).await {
@@ -44,6 +45,7 @@ impl Postgres {
             log_line(format_args!("copying from the primary{note}"));
             clear(layout, target).await?;
         }
+
         let mut hold = Hold::begin(layout, host, directive.member).await.map_err(log_line).ok();
         let report = |text: &str| drop(progress.send_replace(Some(format!("copying: {text}{note}"))));
         match base_backup(layout, directive, hold.as_ref(), target, &report).await {
@@ -58,22 +60,8 @@ impl Postgres {
             }
             result => result?,
         }
-        // A tablespace can be created after `check_tablespaces`.
-        let is_planned =
-            |location: &Path| layout.external.directories().any(|it| external::incoming(it) == location);
-        if let Some((_, location)) =
-            external::tablespace_links(target)?.iter().find(|(_, it)| !is_planned(it))
-        {
-            return Err(Error::Failed(tablespaces::undeclared(location)));
-        }
-        // The primary lists the tablespaces at the start of a copy, and sends their links at its end.
-        let links = layout.external.links(target, external::incoming)?;
-        if let Some(link) = links.iter().find(|link| link.is_tablespace() && link.entries.is_empty()) {
-            return Err(Error::Failed(format!(
-                "the copy lacks the tablespace in {}, which may have been created meanwhile; copying again",
-                link.directory.display()
-            )));
-        }
+
+        check_copied_tablespaces(layout, target)?;
         self.hold = hold;
         Ok(())
     }
@@ -83,14 +71,18 @@ impl Postgres {
         let host = upstream(directive)?;
         check_rewindable(layout).await?;
         let hold = Hold::begin(layout, host, directive.member).await.map_err(log_line).ok();
+
         // pg_rewind deletes every file in a tablespace's directory that the primary lacks, so it is shown a private one.
         layout.external.prepare_incoming().await?;
         let links = layout.external.links(&layout.data, Path::to_owned)?;
         for link in links.into_iter().filter(Link::is_tablespace) {
             let private = external::incoming(&link.directory);
-            link.entries.iter().try_for_each(|name| external::move_entry(name, &link.directory, &private))?;
+            for name in &link.entries {
+                external::move_entry(name, &link.directory, &private)?;
+            }
             link.point_to(&private)?;
         }
+
         let mut command = tools::client(layout, "pg_rewind", "--source-server", host);
         command.args(["--no-ensure-shutdown", "--target-pgdata"]).arg(&layout.data);
         let output = process::run(&mut command, REWIND_TIME).await?;
@@ -101,15 +93,40 @@ impl Postgres {
                 "pg_rewind has found no divergence, so the data is copied again".to_owned(),
             ));
         }
+
         for link in layout.external.links(&layout.data, external::incoming)? {
             let private = external::incoming(&link.directory);
             link.point_to(&link.directory)?;
-            link.entries.iter().try_for_each(|name| external::move_entry(name, &private, &link.directory))?;
+            for name in &link.entries {
+                external::move_entry(name, &private, &link.directory)?;
+            }
         }
         layout.external.discard_incoming().await?;
         self.hold = hold;
         Ok(())
     }
+}
+
+/// Checks that a finished copy has all its tablespaces, in declared directories.
+fn check_copied_tablespaces(layout: &Layout, target: &Path) -> Result<(), Error> {
+    // A tablespace can be created after `check_tablespaces`.
+    for (_, location) in external::tablespace_links(target)? {
+        let is_planned =
+            layout.external.directories().any(|directory| external::incoming(directory) == location);
+        if !is_planned {
+            return Err(Error::Failed(tablespaces::undeclared(&location)));
+        }
+    }
+
+    // The primary lists the tablespaces at the start of a copy, and sends their links at its end.
+    let links = layout.external.links(target, external::incoming)?;
+    if let Some(link) = links.iter().find(|link| link.is_tablespace() && link.entries.is_empty()) {
+        return Err(Error::Failed(format!(
+            "the copy lacks the tablespace in {}, which may have been created meanwhile; copying again",
+            link.directory.display()
+        )));
+    }
+    Ok(())
 }
 
 /// Removes the files of a failed attempt.
@@ -129,30 +146,34 @@ pub(super) async fn query_primary(layout: &Layout, host: &str, arguments: &[&str
 pub(super) async fn check_tablespaces(layout: &Layout, host: &str) -> Result<(), Error> {
     let rows =
         query_primary(layout, host, &["-c", "SELECT pg_tablespace_location(oid) FROM pg_tablespace"]).await?;
-    let is_unknown =
-        |path: &&Path| path.is_absolute() && !layout.external.tablespaces.iter().any(|it| it == path);
-    let unknown = rows.lines().map(Path::new).find(is_unknown);
-    unknown.map_or(Ok(()), |location| Err(Error::Failed(tablespaces::undeclared(location))))
+
+    for location in rows.lines().map(Path::new) {
+        let is_declared = layout.external.tablespaces.iter().any(|declared| declared == location);
+        if location.is_absolute() && !is_declared {
+            return Err(Error::Failed(tablespaces::undeclared(location)));
+        }
+    }
+    Ok(())
 }
 
 async fn check_rewindable(layout: &Layout) -> Result<(), Error> {
+    let refuse = |reason: &str| Err(Error::Failed(format!("the data {reason}, so it is copied again")));
     let control = ControlData::read(layout).await?;
     let links = layout.external.links(&layout.data, Path::to_owned)?;
+
     // Before version 16, pg_rewind takes the timeline from the last checkpoint, and would overlook changes on a later one.
-    let reason = if control.number("Min recovery ending loc's timeline")?
-        > control.number("Latest checkpoint's TimeLineID")?
-        && tools::check_version(layout).await? < 16
-    {
-        "has no checkpoint on its last timeline"
-    } else if tablespaces::find_undeclared(layout).is_some()
-        || layout.wal().is_symlink() && links.iter().all(Link::is_tablespace)
-    {
-        // The kept copy of the diverged data shares that directory.
-        "links to a directory that the service file does not list"
-    } else {
-        return Ok(());
-    };
-    Err(Error::Failed(format!("the data {reason}, so it is copied again")))
+    let last_timeline = control.number("Min recovery ending loc's timeline")?;
+    let checkpoint_timeline = control.number("Latest checkpoint's TimeLineID")?;
+    if last_timeline > checkpoint_timeline && tools::check_version(layout).await? < 16 {
+        return refuse("has no checkpoint on its last timeline");
+    }
+
+    // The kept copy of the diverged data shares such a directory.
+    let has_undeclared_wal = || layout.wal().is_symlink() && links.iter().all(Link::is_tablespace);
+    if tablespaces::find_undeclared(layout).is_some() || has_undeclared_wal() {
+        return refuse("links to a directory that the service file does not list");
+    }
+    Ok(())
 }
 
 /// Passes each line of a program's output to `take`. Fails if the program is silent for too long.
@@ -202,7 +223,9 @@ async fn base_backup(
         "--no-manifest",
         "--no-password",
     ]);
-    command.args(directive.settings.copy.rate.map(|rate| format!("--max-rate={}k", rate >> 10)));
+    if let Some(rate) = directive.settings.copy.rate {
+        command.arg(format!("--max-rate={}k", rate >> 10));
+    }
     if let Some(directory) = &layout.external.wal {
         let entry = external::wal_entry(tools::program_version(layout).await?);
         command.arg("--waldir").arg(external::incoming(directory).join(entry));
@@ -214,6 +237,7 @@ async fn base_backup(
             external::incoming(directory).display()
         ));
     }
+
     let mut job = process::spawn(command.arg("--pgdata").arg(target))?;
     let mut stderr = String::new();
     report("waiting for the primary's checkpoint");

@@ -33,10 +33,13 @@ pub(super) fn segment_name(at: Position, segment_bytes: u64) -> String {
 
 /// The start of a segment.
 pub(super) fn segment_start(name: &str, segment_bytes: u64) -> Option<Position> {
+    // The name has three hexadecimal numbers of 8 digits.
     let part =
         |index: usize| u32::from_str_radix(name.get(8 * index..8 * index + 8)?, 16).ok().map(u64::from);
-    let offset = (part(1)? << 32).checked_add(part(2)?.checked_mul(segment_bytes)?)?;
-    Some(Position { timeline: part(0)?, offset })
+    let timeline = part(0)?;
+    let high = part(1)? << 32;
+    let low = part(2)?.checked_mul(segment_bytes)?;
+    Some(Position { timeline, offset: high.checked_add(low)? })
 }
 
 /// The start of each complete segment from the offset `from` on. `ends` has the end of each timeline of a history.
@@ -62,6 +65,7 @@ pub(super) fn segment_range(
 ) -> Result<Option<[String; 2]>, Error> {
     let first = segment_name(start, segment_bytes);
     let path = wal.join(&first);
+
     let mut magic = [0; 2];
     match fs::File::open(&path).and_then(|mut file| file.read_exact(&mut magic)) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
@@ -72,6 +76,7 @@ pub(super) fn segment_range(
     if magic == [0; 2] {
         return Ok(None);
     }
+
     let prefix = format!("{:08X}", start.timeline);
     let mut last = first.clone();
     for entry in fs::read_dir(wal).map_err(Error::io("read", wal))? {
@@ -98,30 +103,53 @@ pub(super) fn ancestry(forks: &[Fork]) -> impl Iterator<Item = &Fork> {
 
 /// The timelines that have a history file.
 fn list(wal: &Path) -> Result<BTreeSet<u64>, Error> {
-    let timeline = |entry: fs::DirEntry| {
-        u64::from_str_radix(entry.file_name().to_str()?.strip_suffix(".history")?, 16).ok()
+    let timeline_of = |entry: fs::DirEntry| {
+        let name = entry.file_name();
+        let digits = name.to_str()?.strip_suffix(".history")?;
+        u64::from_str_radix(digits, 16).ok()
     };
-    Ok(fs::read_dir(wal).map_err(Error::io("read", wal))?.flatten().filter_map(timeline).collect())
+    let entries = fs::read_dir(wal).map_err(Error::io("read", wal))?;
+    Ok(entries.flatten().filter_map(timeline_of).collect())
 }
 
 /// The ends of a timeline's ancestors, oldest first. Empty for a filler.
 pub(super) fn ancestors(wal: &Path, timeline: u64) -> Result<Vec<Position>, Error> {
     let path = path(wal, timeline);
-    let entry = |line: &str| {
-        let mut fields = line.split_whitespace();
-        Some(Position { timeline: fields.next()?.parse().ok()?, offset: parse_lsn(fields.next()?)? })
-    };
     let text = fs::read(&path).map_err(Error::io("read", &path))?;
-    Ok(String::from_utf8_lossy(&text).lines().filter_map(entry).collect())
+    Ok(String::from_utf8_lossy(&text).lines().filter_map(parse_entry).collect())
+}
+
+/// Parses a line of a history file. `None` for a comment or an empty line.
+fn parse_entry(line: &str) -> Option<Position> {
+    let mut fields = line.split_whitespace();
+    let timeline = fields.next()?.parse().ok()?;
+    let offset = parse_lsn(fields.next()?)?;
+    Some(Position { timeline, offset })
+}
+
+fn format_entry(end: &Position) -> String {
+    format!(
+        "{}\t{:X}/{:X}\tno recovery target specified\n",
+        end.timeline,
+        end.offset >> 32,
+        end.offset & 0xffff_ffff
+    )
 }
 
 /// `from`, followed by the start of each later timeline that the server would follow.
 pub(super) fn starts_from(wal: &Path, from: Position) -> Result<Vec<Position>, Error> {
-    let Some(newest) = list(wal)?.last().copied() else { return Ok(vec![from]) };
+    let mut starts = vec![from];
+    let Some(newest) = list(wal)?.last().copied() else { return Ok(starts) };
+
+    // Each timeline starts where its parent ends.
     let ends = ancestors(wal, newest)?;
-    let successors = ends.iter().skip(1).map(|end| end.timeline).chain([newest]);
-    let starts = ends.iter().zip(successors).map(|(end, timeline)| Position { timeline, offset: end.offset });
-    Ok([from].into_iter().chain(starts.filter(|start| start.timeline > from.timeline)).collect())
+    for (index, end) in ends.iter().enumerate() {
+        let successor = ends.get(index + 1).map_or(newest, |next| next.timeline);
+        if successor > from.timeline {
+            starts.push(Position { timeline: successor, offset: end.offset });
+        }
+    }
+    Ok(starts)
 }
 
 fn remove(wal: &Path, timeline: u64) -> Result<(), Error> {
@@ -134,18 +162,16 @@ fn remove(wal: &Path, timeline: u64) -> Result<(), Error> {
 /// Creates the missing files below `end`. A base backup has only the file of its own timeline.
 fn fill(wal: &Path, end: u64) -> Result<(), Error> {
     let present = list(wal)?;
-    let known = present.last().map(|newest| ancestors(wal, *newest)).transpose()?.unwrap_or_default();
+    let known = match present.last() {
+        Some(newest) => ancestors(wal, *newest)?,
+        None => Vec::new(),
+    };
+
+    // Timeline 1 has no history file.
     for timeline in (2..end).filter(|timeline| !present.contains(timeline)) {
-        let line = |at: &Position| {
-            format!(
-                "{}\t{:X}/{:X}\tno recovery target specified\n",
-                at.timeline,
-                at.offset >> 32,
-                at.offset & 0xffff_ffff
-            )
-        };
+        // An ancestor's history is the part of the newest history that precedes it.
         let text = match known.iter().position(|ancestor| ancestor.timeline == timeline) {
-            Some(index) if index > 0 => known.iter().take(index).map(line).collect(),
+            Some(index) if index > 0 => known.iter().take(index).map(format_entry).collect(),
             Some(_) | None => FILLER.to_owned(),
         };
         write_durably(&path(wal, timeline), text.as_bytes())?;
@@ -156,7 +182,8 @@ fn fill(wal: &Path, end: u64) -> Result<(), Error> {
 /// Removes fillers without a real file after them, with which a standby refuses to start, and closes gaps.
 pub(super) fn repair(wal: &Path) -> Result<(), Error> {
     for timeline in list(wal)?.into_iter().rev() {
-        if !ancestors(wal, timeline)?.is_empty() {
+        let is_filler = ancestors(wal, timeline)?.is_empty();
+        if !is_filler {
             return fill(wal, timeline);
         }
         remove(wal, timeline)?;
@@ -171,11 +198,10 @@ pub(super) fn has_later(wal: &Path, timeline: u64) -> Result<bool, Error> {
 
 /// Removes the files of later timelines.
 pub(super) fn remove_later(wal: &Path, timeline: u64) -> Result<(), Error> {
-    list(wal)?
-        .into_iter()
-        .rev()
-        .take_while(|later| *later > timeline)
-        .try_for_each(|later| remove(wal, later))
+    for later in list(wal)?.into_iter().rev().take_while(|later| *later > timeline) {
+        remove(wal, later)?;
+    }
+    Ok(())
 }
 
 /// Makes `timeline` the one that the next promotion takes.
@@ -200,12 +226,14 @@ pub(super) fn recycle_segments(
     // The next segment may have the rest of an incomplete record, and is left to PostgreSQL.
     let kept =
         segment_name(Position { offset: end.offset.saturating_add(segment_bytes), ..end }, segment_bytes);
+
     let prefix = format!("{:08X}", end.timeline);
     let names = fs::read_dir(wal).map_err(Error::io("read", wal))?.flatten().map(|entry| entry.file_name());
     let later: Vec<_> = names
         .filter_map(|name| name.into_string().ok())
         .filter(|name| name.len() == kept.len() && *name > kept)
         .collect();
+
     for number in later.iter().filter_map(|name| name.strip_prefix(&prefix)) {
         let old = wal.join(format!("{prefix}{number}"));
         fs::rename(&old, wal.join(format!("{timeline:08X}{number}"))).map_err(Error::io("rename", &old))?;

@@ -50,6 +50,7 @@ pub(super) struct State {
 }
 
 impl Postgres {
+    /// Promotes the server to the directive's timeline, and checks that this timeline begins at the standby's response.
     pub(super) async fn end_recovery(&mut self, directive: &Directive) -> Result<(), Error> {
         let response = match self.standby.response {
             Some(response) => response,
@@ -58,13 +59,18 @@ impl Postgres {
         self.read_kept_segments().await;
         self.forget_replay();
         self.role = Role::Primary;
+        // No WAL may be removed before the predecessor's unarchived segments are queued.
         self.archiver.keeps_all_wal = self.layout.spec.archive.is_some();
+
+        // The quorum must apply to the very first commit.
         let accepts_connections = self.running.is_ready;
         if accepts_connections {
             self.apply_quorum(directive).await?;
         } else {
             self.configure_by_signal(directive).await?;
         }
+
+        // P2: PostgreSQL takes the first timeline number without a history file.
         let wal = self.layout.wal();
         history::reserve(&wal, directive.timeline)?;
         history::recycle_segments(&wal, response, directive.timeline, self.running.segment_bytes)
@@ -72,39 +78,53 @@ impl Postgres {
         if self.layout.spec.archive.is_some() {
             archive::mark_inherited(&wal, response, self.running.segment_bytes).unwrap_or_else(log_line);
         }
-        let promotion = async {
-            if accepts_connections {
-                self.session.rows("SELECT pg_promote(false) WHERE pg_is_in_recovery()").await?;
-            } else {
-                tools::promote(&self.layout).await?;
-                self.wait_until_ready(directive).await?;
-            }
-            while self.session.row("SELECT pg_is_in_recovery() AS waits").await?.is_true("waits") {
-                self.stop_slot_sync(directive);
-                sleep(POLL_INTERVAL).await;
-            }
-            unlogged::reveal(&self.layout)?;
-            if !self.running.raised.is_empty() {
-                self.restart_as_primary(directive).await?;
-            }
-            self.session.row("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8) AS timeline").await
-        };
+
+        let promotion = self.promote_server(directive, accepts_connections);
         let late = |_| Error::Fatal(format!("the promotion took more than {} s", PROMOTION_TIME.as_secs()));
-        let row = timeout(PROMOTION_TIME, promotion).await.map_err(late)?;
-        let row = row.map_err(|error| Error::Fatal(format!("the promotion failed: {error}")))?;
-        let timeline = u64::from_str_radix(row.text("timeline"), 16).unwrap_or(0);
+        let result = timeout(PROMOTION_TIME, promotion).await.map_err(late)?;
+        let timeline = result.map_err(|error| Error::Fatal(format!("the promotion failed: {error}")))?;
+
+        // P8: the standbys compare their logs with the fork that the state has recorded, so it must be the real one.
         let ancestors = history::ancestors(&wal, timeline)?;
         let fork = ancestors.last().copied().unwrap_or_default();
-        if (timeline, fork) != (directive.timeline, response) {
+        if timeline != directive.timeline || fork != response {
             return Err(Error::Fatal(format!(
                 "PostgreSQL has started timeline {timeline} at {fork}, instead of timeline {} at {response}",
                 directive.timeline
             )));
         }
+
         self.health.postpone();
         self.prepare_as_source(directive);
         self.take_over_archive(directive, ancestors).await;
         Ok(())
+    }
+
+    /// Makes the server writable, and returns the timeline that it has started.
+    async fn promote_server(
+        &mut self,
+        directive: &Directive,
+        accepts_connections: bool,
+    ) -> Result<u64, Error> {
+        if accepts_connections {
+            self.session.rows("SELECT pg_promote(false) WHERE pg_is_in_recovery()").await?;
+        } else {
+            tools::promote(&self.layout).await?;
+            self.wait_until_ready(directive).await?;
+        }
+        while self.session.row("SELECT pg_is_in_recovery() AS waits").await?.is_true("waits") {
+            self.stop_slot_sync(directive);
+            sleep(POLL_INTERVAL).await;
+        }
+
+        unlogged::reveal(&self.layout)?;
+        if !self.running.raised.is_empty() {
+            self.restart_as_primary(directive).await?;
+        }
+
+        let row =
+            self.session.row("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8) AS timeline").await?;
+        Ok(u64::from_str_radix(row.text("timeline"), 16).unwrap_or(0))
     }
 
     /// Only a server that starts as a primary can have a lower capacity than its predecessor.
@@ -127,8 +147,10 @@ impl Postgres {
         let layout = self.layout.clone();
         let is_first = matches!(directive.order, Order::Lead { is_first: true, .. });
         let is_prompt = is_first && self.primary.preparation_problem.is_none();
+        let delay = if is_prompt { Duration::ZERO } else { CHECKPOINT_DELAY };
+
         self.primary.preparation = Some(Background::spawn(async move {
-            sleep(if is_prompt { Duration::ZERO } else { CHECKPOINT_DELAY }).await;
+            sleep(delay).await;
             create_roles(&layout, is_first).await?;
             // pg_rewind reads the source's timeline from its last checkpoint.
             layout.session().checkpoint().await
@@ -144,17 +166,26 @@ impl Postgres {
             self.wait_for_senders().await?;
             self.running.senders_are_current = true;
         }
+
+        // Commits begin to wait for standbys only when the checkpointer too has loaded the quorum.
         if self.running.commits_wait || directive.quorum.confirmed_by == 0 {
             return Ok(());
         }
-        if Background::take(&mut self.primary.quorum_checkpoints).await.transpose()?.is_some() {
+        if let Some(result) = Background::take(&mut self.primary.quorum_checkpoints).await {
+            result?;
             self.running.commits_wait = true;
             return Ok(());
         }
-        let mut session = self.layout.session();
-        // The checkpointer handles a pending reload between two checkpoints at the latest.
-        let checkpoints = async move { session.checkpoint().await.and(session.checkpoint().await) };
-        self.primary.quorum_checkpoints.get_or_insert_with(|| Background::spawn(checkpoints));
+
+        if self.primary.quorum_checkpoints.is_none() {
+            let mut session = self.layout.session();
+            // The checkpointer handles a pending reload between two checkpoints at the latest.
+            self.primary.quorum_checkpoints = Some(Background::spawn(async move {
+                let first = session.checkpoint().await;
+                let second = session.checkpoint().await;
+                first.and(second)
+            }));
+        }
         Err(Error::Pending("enabling synchronous replication".to_owned()))
     }
 
@@ -164,6 +195,7 @@ impl Postgres {
             FROM pg_stat_replication JOIN pg_stat_activity USING (pid) \
             WHERE coalesce(wait_event_type, '') NOT IN ('Activity', 'Client', 'IO', 'Timeout') \
             AND pg_stat_replication.state IN ('streaming', 'catchup', 'stopping')";
+
         let deadline = task_clock::now() + SENDER_TIME;
         let mut busy = self.session.rows(BUSY).await?;
         while !busy.is_empty() {
@@ -171,8 +203,10 @@ impl Postgres {
                 return Err(Error::Failed("a WAL sender has not loaded the new quorum".to_owned()));
             }
             sleep(POLL_INTERVAL).await;
-            let still = self.session.rows(BUSY).await?;
-            busy.retain(|before| still.iter().any(|now| now.text("state") == before.text("state")));
+
+            // The column has the PID and the sent position, so a sender that has sent more no longer matches.
+            let still_busy = self.session.rows(BUSY).await?;
+            busy.retain(|before| still_busy.iter().any(|now| now.text("state") == before.text("state")));
         }
         Ok(())
     }
@@ -190,40 +224,56 @@ impl Postgres {
                 "restoring synchronous_standby_names, which was changed outside Muster".to_owned(),
             ));
         }
+
         let offset =
             row.lsn("flushed").ok_or_else(|| Error::Failed("PostgreSQL returned no position".to_owned()))?;
         Ok(Position { timeline: directive.timeline, offset })
     }
 
+    /// P10: a position that is read after the quorum was applied. In a switchover, it also waits for a checkpoint.
     pub(super) async fn read_barrier(&mut self, directive: &Directive) -> Result<Position, Error> {
         let quorum = self.apply_quorum(directive).await;
         // This also notices a server that hangs while a checkpoint is awaited.
         let position = self.flushed(directive).await?;
         quorum?;
-        if !matches!(directive.order, Order::Lead { is_switching: true, .. }) {
+
+        let is_switching = matches!(directive.order, Order::Lead { is_switching: true, .. });
+        if !is_switching {
             self.primary.switchover_checkpoint = None;
             self.primary.is_flushed = false;
-        } else if !self.primary.is_flushed {
-            let session = self.layout.session();
-            let checkpoint = &mut self.primary.switchover_checkpoint;
-            checkpoint.get_or_insert_with(|| Background::spawn(switchover::flush(session)));
-            self.primary.is_flushed = Background::take(checkpoint).await.transpose()?.is_some();
-            return Err(Error::Pending("performing a checkpoint before the switchover".to_owned()));
+            return Ok(position);
         }
-        Ok(position)
+        if self.primary.is_flushed {
+            return Ok(position);
+        }
+
+        if self.primary.switchover_checkpoint.is_none() {
+            let flush = switchover::flush(self.layout.session());
+            self.primary.switchover_checkpoint = Some(Background::spawn(flush));
+        }
+        if let Some(result) = Background::take(&mut self.primary.switchover_checkpoint).await {
+            result?;
+            self.primary.is_flushed = true;
+        }
+        Err(Error::Pending("performing a checkpoint before the switchover".to_owned()))
     }
 
     /// Writes dirty pages while clients are still served, so that the shutdown is short.
     pub(super) async fn checkpoint_before_shutdown(&mut self) {
         self.archive = archive::status::State::default();
         self.read_kept_segments().await;
-        if std::mem::take(&mut self.primary).is_flushed {
+
+        // The reset also cancels the primary's background work.
+        let is_flushed = self.primary.is_flushed;
+        self.primary = State::default();
+        if is_flushed {
             self.suspend_archiving().await.unwrap_or_else(log_line);
         } else if self.server.is_started()
             && let Err(error) = self.session.rows_within("CHECKPOINT", self.stop_timeout / 2).await
         {
             log_line(format_args!("the checkpoint before the shutdown failed: {error}"));
         }
+
         self.record_backlog().await;
     }
 
@@ -231,6 +281,7 @@ impl Postgres {
         if !matches!(directive.order, Order::Lead { is_switching: true, .. }) {
             self.primary.is_flushed = false;
         }
+
         if let Some(result) = Background::take(&mut self.primary.preparation).await {
             self.primary.is_source = result.is_ok();
             self.primary.preparation_problem =
@@ -239,21 +290,28 @@ impl Postgres {
                 self.prepare_as_source(directive);
             }
         }
+
         self.watch_archive(directive).await;
-        let passwords = self.apply_passwords(directive, self.primary.is_source).await;
+        let password_problem = self.apply_passwords(directive, self.primary.is_source).await;
         // This waits for the first checkpoint, which the standbys need.
-        let databases = if self.primary.is_source {
+        let database_problem = if self.primary.is_source {
             self.primary.databases.follow(&self.layout, &mut self.session, directive).await
         } else {
             None
         };
         self.outcomes.set_findings(self.primary.databases.findings());
-        let problem = self.try_configure(directive).await?.or(passwords).or(databases);
-        let problem = problem.or_else(|| self.primary.preparation_problem.clone());
+
+        let settings_problem = self.try_configure(directive).await?;
+        let problem = settings_problem
+            .or(password_problem)
+            .or(database_problem)
+            .or_else(|| self.primary.preparation_problem.clone());
         let mut observation = Observation { problem, ..Observation::default() };
+
         let position = self.flushed(directive).await?;
         observation.sample.position = Some(position);
         observation.sample.standbys = Some(self.standbys(directive, position).await?);
+
         // A release command waits for this, and needs the databases of a new server.
         let awaits_databases = matches!(directive.order, Order::Lead { is_first: true, .. })
             && !self.layout.spec.databases.is_empty()
@@ -271,18 +329,24 @@ impl Postgres {
         const QUERY: &str = "SELECT pid, application_name, coalesce(replay_lsn, sent_lsn) AS replayed, \
             coalesce(flush_lsn, sent_lsn) AS received, flush_lsn \
             FROM pg_stat_replication WHERE state IN ('streaming', 'catchup')";
-        let standby = |row: &Row| {
-            let member = member_of(row)?;
-            let column = if directive.delay_of(member).is_some() { "received" } else { "replayed" };
-            Some((member, position.offset.saturating_sub(row.lsn(column)?)))
-        };
+
         let rows = self.session.rows(QUERY).await?;
         self.running.read_only = directive.read_only.keys().copied().collect();
         self.note_dispensable_senders(&rows);
+
         let flushed = rows.iter().filter_map(|row| Some((member_of(row)?, row.lsn("flush_lsn")?)));
         self.primary.time_lags =
             self.primary.lag.observe(clock::monotonic(), position.offset, flushed, &self.running.read_only);
-        Ok(rows.iter().filter_map(standby).collect())
+
+        let mut lags = BTreeMap::new();
+        for row in &rows {
+            let Some(member) = member_of(row) else { continue };
+            let column = if directive.delay_of(member).is_some() { "received" } else { "replayed" };
+            if let Some(reached) = row.lsn(column) {
+                lags.insert(member, position.offset.saturating_sub(reached));
+            }
+        }
+        Ok(lags)
     }
 
     fn note_dispensable_senders(&mut self, senders: &[Row]) {
@@ -318,6 +382,7 @@ async fn create_roles(layout: &Layout, is_first: bool) -> Result<(), Error> {
          rolpassword IS NOT NULL AS has_password FROM pg_authid WHERE rolname = session_user"
     );
     let row = session.row(&query).await?;
+
     let mut statements = Vec::new();
     if is_first || !row.is_true("has_role") {
         let verb = if row.is_true("has_role") { "ALTER" } else { "CREATE" };
@@ -328,8 +393,8 @@ async fn create_roles(layout: &Layout, is_first: bool) -> Result<(), Error> {
         statements.push(format!("GRANT CONNECT, TEMPORARY ON DATABASE postgres TO {REPLICATION_ROLE}"));
         statements.push(format!("GRANT EXECUTE ON FUNCTION {REWIND_FUNCTIONS} TO {REPLICATION_ROLE}"));
     }
-    if let Some(password) =
-        layout.superuser_password.as_ref().filter(|_| is_first || !row.is_true("has_password"))
+    if let Some(password) = &layout.superuser_password
+        && (is_first || !row.is_true("has_password"))
     {
         statements.push(format!(
             "ALTER ROLE {} PASSWORD {}",
@@ -337,5 +402,6 @@ async fn create_roles(layout: &Layout, is_first: bool) -> Result<(), Error> {
             verifier(password)
         ));
     }
+
     session.rows(&statements.join("; ")).await.map(drop)
 }

@@ -30,9 +30,31 @@ pub(super) struct State {
     /// The primary's timeline, once this server has streamed from it.
     streamed: Option<u64>,
     /// The position of the replay, and since when WAL after it has been waiting.
-    waiting: Option<(u64, Instant)>,
+    waiting: Option<Unchanged>,
     /// The activity of the startup process, and since when it is unchanged.
-    idle: Option<(u64, Instant)>,
+    idle: Option<Unchanged>,
+}
+
+/// A measured value, and since when every measurement has had it.
+#[derive(Clone, Copy)]
+pub(super) struct Unchanged {
+    value: u64,
+    since: Instant,
+}
+
+impl Unchanged {
+    /// Adds a measurement. One without a value ends the period.
+    pub fn track(previous: Option<Self>, value: Option<u64>, now: Instant) -> Option<Self> {
+        let value = value?;
+        match previous {
+            Some(previous) if previous.value == value => Some(previous),
+            Some(_) | None => Some(Self { value, since: now }),
+        }
+    }
+
+    pub fn has_lasted(self, time: Duration, now: Instant) -> bool {
+        now >= self.since + time
+    }
 }
 
 impl Postgres {
@@ -46,6 +68,7 @@ impl Postgres {
         if status.number("received_tli") == Some(directive.timeline) {
             self.replay.streamed = Some(directive.timeline);
         }
+
         let replayed = status.lsn("replayed").unwrap_or(0);
         let now = task_clock::now();
         // An election ends a pause and conflicting queries, and does not wait for a delayed standby.
@@ -53,9 +76,10 @@ impl Postgres {
             && !status.is_true("is_paused")
             && !waits_for_query(status)
             && directive.delay().is_none();
-        let unchanged = self.replay.waiting.filter(|(position, _)| *position == replayed);
-        self.replay.waiting = is_due.then(|| unchanged.unwrap_or((replayed, now)));
-        if self.replay.waiting.is_some_and(|(_, since)| now >= since + STUCK_AFTER) {
+        self.replay.waiting =
+            if is_due { Unchanged::track(self.replay.waiting, Some(replayed), now) } else { None };
+
+        if self.replay.waiting.is_some_and(|waiting| waiting.has_lasted(STUCK_AFTER, now)) {
             let cause = format!(
                 "it has replayed none of its received WAL for {} s; check its startup process and its disk, or restart the instance",
                 STUCK_AFTER.as_secs()
@@ -70,18 +94,21 @@ impl Postgres {
     pub(super) async fn examine_slow_replay(&mut self, status: &Row) -> Result<(), Error> {
         let received = status.lsn("received").unwrap_or(0);
         let replayed = status.lsn("replayed").unwrap_or(0);
+
+        // P17: the received position is a bound only when nothing more can arrive.
         if status.is_true("has_receiver") {
             self.session.rows(END_RECEIVER).await?;
         } else if replayed < received || !status.text("wait_event").is_empty() {
             // After a wait and after each record, the startup process reloads its configuration before it can start a receiver.
             self.replay.bound = bound(&self.layout.wal(), self.replay.streamed, received.max(replayed))?;
         }
+
         let Some(startup) = status.number("pid").map(Pid::from_raw) else { return Ok(()) };
         let activity = process_tree::activity_if_idle(startup);
         let now = task_clock::now();
-        let unchanged = self.replay.idle.filter(|(before, _)| Some(*before) == activity);
-        self.replay.idle = unchanged.or(activity.map(|activity| (activity, now)));
-        if self.replay.idle.take_if(|(_, since)| now >= *since + HUNG_AFTER).is_some() {
+        self.replay.idle = Unchanged::track(self.replay.idle, activity, now);
+        if self.replay.idle.is_some_and(|idle| idle.has_lasted(HUNG_AFTER, now)) {
+            self.replay.idle = None;
             // The server then exits, and the next run replays its WAL.
             log_line(
                 "killing the startup process, because it hangs and the replay is needed for a change of the primary",
@@ -96,7 +123,10 @@ impl Postgres {
 /// `streamed`. The history file of that timeline arrives before its WAL.
 fn bound(wal: &Path, streamed: Option<u64>, offset: u64) -> Result<Option<Position>, Error> {
     let Some(timeline) = streamed else { return Ok(None) };
-    Ok((!history::has_later(wal, timeline)?).then_some(Position { timeline, offset }))
+    if history::has_later(wal, timeline)? {
+        return Ok(None);
+    }
+    Ok(Some(Position { timeline, offset }))
 }
 
 #[cfg(test)]

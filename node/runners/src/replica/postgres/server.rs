@@ -65,8 +65,12 @@ pub(super) struct Running {
 impl Running {
     /// Records the value of `synchronous_standby_names` that is about to be loaded.
     pub fn note_standby_names(&mut self, names: String) {
-        self.senders_are_current &= names == self.standby_names;
-        self.commits_wait &= !names.is_empty();
+        if names != self.standby_names {
+            self.senders_are_current = false;
+        }
+        if names.is_empty() {
+            self.commits_wait = false;
+        }
         self.standby_names = names;
     }
 }
@@ -77,14 +81,17 @@ impl Postgres {
         if self.server.is_started() {
             return Ok(());
         }
+
         self.forget_replay();
         self.follow_lineage(directive);
         // The short retry interval cannot be ended on a server that accepts no connections.
         self.urgent_until = task_clock::now();
+
         let layout = self.layout.clone();
         adopt::check_autostart(&layout.data)?;
         let was_killed = layout.data.join("postmaster.pid").exists();
         lock_file::release(&layout.data).await?;
+
         let (version, control) = tokio::join!(tools::check_version(&layout), ControlData::read(&layout));
         let version = version?;
         let control = control?;
@@ -94,6 +101,8 @@ impl Postgres {
         if !was_killed && control.state() == "in archive recovery" {
             tablespaces::check_pending(&layout, &control).await?;
         }
+
+        // All processes of a new postmaster begin with this quorum, so none has to reload it.
         let standby_names = config::standby_names(&directive.quorum, &self.role);
         self.running = Running {
             version,
@@ -104,27 +113,33 @@ impl Postgres {
             standby_names,
             ..Running::default()
         };
+
         create_socket_dir(&layout)?;
         passwords::write_file(&layout, &layout.password)?;
         self.close_gate()?;
         history::repair(&layout.wal())?;
+
         // Unlogged tables must be emptied once the adopted data may change, or may have changed.
-        if self.running.has_followed
-            || !control.state().contains("shut down") && !layout.standby_signal().exists()
-        {
+        let may_have_changed = || !control.state().contains("shut down") && !layout.standby_signal().exists();
+        if self.running.has_followed || may_have_changed() {
             unlogged::reveal(&layout)?;
         }
+
         self.prepare_for_restores().unwrap_or_else(log_line);
         self.configure_offline(directive).await?;
         for directory in config::socket_dirs(&layout, self.settings.parameters()) {
             lock_file::release_socket(&layout.socket_in(&directory)).await;
         }
+
         let mut command = tools::postgres(&layout, &self.config_path());
         command.args(self.choose_capacities(&control).await?);
+
+        // P1: only a promotion makes a primary.
         let signal = layout.standby_signal();
         if self.role != Role::Primary && !signal.exists() {
             write_durably(&signal, b"")?;
         }
+
         self.health.check_now();
         self.server.spawn(&mut command).map(drop)
     }
@@ -134,18 +149,20 @@ impl Postgres {
         let path = self.config_path();
         let reads = CAPACITIES.map(|(name, _)| tools::read_parameter(&self.layout, &path, name));
         let values = futures::future::try_join_all(reads).await?;
+
         let mut options = Vec::new();
-        for (((name, label), value), used) in
-            CAPACITIES.into_iter().zip(values).zip(&mut self.running.capacities)
-        {
+        for (index, value) in values.into_iter().enumerate() {
+            let (name, label) = CAPACITIES[index];
             let value = value.map_err(|reason| {
                 let data = self.layout.data.display();
                 Error::Failed(format!("the configuration is invalid: {reason}; correct the file in {data}"))
             })?;
             let configured: u64 = value.parse().unwrap_or_default();
-            *used =
+
+            let used =
                 if self.role == Role::Primary { configured } else { configured.max(control.number(label)?) };
-            if *used > configured {
+            self.running.capacities[index] = used;
+            if used > configured {
                 log_line(format_args!(
                     "starting with {name} = {used} instead of {configured}, to match the primary"
                 ));
@@ -159,9 +176,12 @@ impl Postgres {
     /// The capacity parameter that is too low for the WAL being replayed. The server pauses its replay in that case.
     pub(super) async fn insufficient_capacity(&self) -> Result<Option<&'static str>, Error> {
         let control = ControlData::read(&self.layout).await?;
-        let is_low = |label, used| control.number(label).is_ok_and(|needed| needed > used);
-        let mut all = CAPACITIES.into_iter().zip(self.running.capacities);
-        Ok(all.find(|((_, label), used)| is_low(label, *used)).map(|((name, _), _)| name))
+        for ((name, label), used) in CAPACITIES.into_iter().zip(self.running.capacities) {
+            if control.number(label).is_ok_and(|needed| needed > used) {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
     }
 
     /// Starts the server if necessary, and returns `Pending` until it accepts connections.
@@ -190,21 +210,26 @@ impl Postgres {
         self.close_gate().unwrap_or_else(log_line);
         self.session.close();
         self.running.is_ready = false;
+
         for (sender, _) in self.processes("walsender") {
             if self.running.dispensable_senders.contains(&sender.as_raw()) {
                 let _already_gone = kill(sender, Signal::SIGTERM);
             }
         }
+
         let patience = CLIENT_TIME.min(self.stop_timeout);
         if self.server.stop(Signal::SIGINT, patience).await {
             return;
         }
-        let standby = format!(": walsender {REPLICATION_ROLE} ");
-        for (sender, _) in
-            self.processes("walsender").into_iter().filter(|(_, title)| !title.contains(&standby))
-        {
-            let _already_gone = kill(sender, Signal::SIGTERM);
+
+        // From here on, only the senders of the standbys may delay the shutdown.
+        let standby_title = format!(": walsender {REPLICATION_ROLE} ");
+        for (sender, title) in self.processes("walsender") {
+            if !title.contains(&standby_title) {
+                let _already_gone = kill(sender, Signal::SIGTERM);
+            }
         }
+
         let deadline = task_clock::now() + (self.stop_timeout - patience);
         while task_clock::now() < deadline {
             self.limit_archiver().await;
@@ -212,6 +237,7 @@ impl Postgres {
                 return;
             }
         }
+
         log_line("the fast shutdown has exceeded stop_timeout; shutting down immediately");
         if !self.server.stop(Signal::SIGQUIT, ABORT_TIME).await {
             self.server.stop(Signal::SIGKILL, ABORT_TIME).await;
@@ -225,10 +251,12 @@ pub(super) fn create_socket_dir(layout: &Layout) -> Result<(), Error> {
     if *path == layout.state {
         return Ok(());
     }
+
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::io("create", path))?;
     let metadata = fs::symlink_metadata(path).map_err(Error::io("read", path))?;
-    if metadata.is_dir() && metadata.uid() == nix::unistd::geteuid().as_raw() && metadata.mode() & 0o077 == 0
-    {
+    let is_own = metadata.uid() == nix::unistd::geteuid().as_raw();
+    let is_private = metadata.mode() & 0o077 == 0;
+    if metadata.is_dir() && is_own && is_private {
         return Ok(());
     }
     Err(Error::Failed(format!("{} is not a private directory of {}; remove it", path.display(), layout.user)))

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use muster_core::promotion::slots::{SlotOrder, SlotReport};
+use muster_core::promotion::slots::{LogicalSlots, SlotOrder, SlotReport};
 use muster_core::promotion::{Directive, MemberId, Order, Quorum};
 use nix::sys::signal::{Signal, kill};
 use postgres_protocol::escape::escape_literal;
@@ -88,9 +88,13 @@ fn awaited_standbys(quorum: &Quorum, primary: MemberId, attached: &BTreeSet<Memb
 }
 
 impl State {
+    /// The directive's order, if this server takes part in the synchronization of slots.
     fn order<'a>(&self, directive: &'a Directive) -> Option<&'a SlotOrder> {
         let is_read_only = directive.read_only.contains_key(&directive.member);
-        directive.slots.as_ref().filter(|_| self.is_supported && !is_read_only)
+        if !self.is_supported || is_read_only {
+            return None;
+        }
+        directive.slots.as_ref()
     }
 
     fn needs_copies(&self, directive: &Directive) -> bool {
@@ -111,12 +115,14 @@ impl State {
         if self.order(directive).is_none() {
             return Parameters::default();
         }
+
         let is_following = matches!(role, Role::Following(_));
         let synchronizes = is_following && self.synchronizes(directive);
         let awaited = match role {
             Role::Primary => awaited_standbys(&directive.quorum, directive.member, &self.attached),
             Role::Detached | Role::Following(_) => Vec::new(),
         };
+
         let mut fixed = vec![
             ("sync_replication_slots", if synchronizes { "on" } else { "off" }.to_owned()),
             ("synchronized_standby_slots", awaited.into_iter().map(slot_name).collect::<Vec<_>>().join(",")),
@@ -162,37 +168,54 @@ impl Postgres {
         let now = task_clock::now();
         let is_recent = |(role, at): &(Role, Instant)| *role == self.role && now < *at + CHECK_INTERVAL;
         if self.running.is_ready && !self.slots.checked.as_ref().is_some_and(is_recent) {
-            let mut slots = self.session.rows(QUERY).await?;
-            if self.slots.failure.as_ref().is_none_or(|(_, retry)| now >= *retry) {
-                let result = self.maintain_slots(directive, &slots).await;
-                // Early minor releases ignore a `synchronized_standby_slots` that names a missing slot.
-                if result == Ok(true) && self.role == Role::Primary {
-                    self.settings.invalidate();
-                }
-                if result != Ok(false) {
-                    slots = self.session.rows(QUERY).await?;
-                }
-                self.slots.failure = result.err().map(|error| (error.to_string(), now + RETRY_PAUSE));
-            }
-            self.take_slots(directive, &slots);
-            self.hasten_slot_sync(directive, &slots).await?;
-            self.slots.checked = Some((self.role.clone(), now));
+            self.check_slots(directive, now).await?;
         }
+
         observation.sample.slots.clone_from(&self.slots.report);
-        if let Some((cause, _)) = self.slots.failure.as_ref().filter(|_| self.slots.needs_copies(directive)) {
-            observation.problem.get_or_insert_with(|| {
-                format!("failover slots cannot be synchronized: {cause}; check that max_replication_slots is high enough")
-            });
+        if let Some((cause, _)) = &self.slots.failure
+            && self.slots.needs_copies(directive)
+            && observation.problem.is_none()
+        {
+            observation.problem = Some(format!(
+                "failover slots cannot be synchronized: {cause}; check that max_replication_slots is high enough"
+            ));
         }
+        Ok(())
+    }
+
+    async fn check_slots(&mut self, directive: &Directive, now: Instant) -> Result<(), Error> {
+        let mut slots = self.session.rows(QUERY).await?;
+
+        let may_maintain = self.slots.failure.as_ref().is_none_or(|(_, retry_at)| now >= *retry_at);
+        if may_maintain {
+            let changed = self.maintain_slots(directive, &slots).await;
+            // Early minor releases ignore a `synchronized_standby_slots` that names a missing slot.
+            if changed == Ok(true) && self.role == Role::Primary {
+                self.settings.invalidate();
+            }
+            // An attempt that has failed may have changed some slots too.
+            if changed != Ok(false) {
+                slots = self.session.rows(QUERY).await?;
+            }
+            self.slots.failure = changed.err().map(|error| (error.to_string(), now + RETRY_PAUSE));
+        }
+
+        self.take_slots(directive, &slots);
+        self.hasten_slot_sync(directive, &slots).await?;
+        self.slots.checked = Some((self.role.clone(), now));
         Ok(())
     }
 
     /// The members for which this server has a physical slot.
     fn slot_members(&self, directive: &Directive) -> BTreeSet<MemberId> {
+        if self.slots.order(directive).is_none() {
+            return BTreeSet::new();
+        }
+
         let all = directive.peers.keys().chain(&directive.quorum.members).copied();
         let is_wanted =
             |member: &MemberId| *member != directive.member && !directive.read_only.contains_key(member);
-        self.slots.order(directive).map(|_| all.filter(is_wanted).collect()).unwrap_or_default()
+        all.filter(is_wanted).collect()
     }
 
     /// Whether an unused slot is to be dropped. A physical one is then created again, if its member needs it.
@@ -204,12 +227,15 @@ impl Postgres {
                 && !slot.is_true("synced")
                 && self.slots.order(directive).is_some_and(is_replaced);
         };
+        if !members.contains(&member) || slot.is_true("is_invalid") {
+            return true;
+        }
+
+        // A slot keeps WAL and rows only after it was used.
         let is_overdue = slot.is_true("is_behind")
             || slot.number("unused_seconds") >= Some(UNUSED_TIME.as_secs())
             || !self.slots.needs_copies(directive);
-        !members.contains(&member)
-            || slot.is_true("is_invalid")
-            || (slot.is_true("was_used") && (is_overdue || self.role != Role::Primary))
+        slot.is_true("was_used") && (is_overdue || self.role != Role::Primary)
     }
 
     /// Returns whether it has changed anything. An election is never delayed by this.
@@ -217,11 +243,14 @@ impl Postgres {
         if self.role == Role::Detached || directive.slots.is_none() {
             return Ok(false);
         }
+
         let members = self.slot_members(directive);
         let (obsolete, kept): (Vec<&Row>, Vec<&Row>) = slots
             .iter()
             .partition(|slot| !slot.is_true("active") && self.is_obsolete(directive, slot, &members));
-        let missing = &members - &kept.into_iter().filter_map(member_of).collect();
+        let provided: BTreeSet<MemberId> = kept.into_iter().filter_map(member_of).collect();
+        let missing = &members - &provided;
+
         for slot in &obsolete {
             let name = slot.text("slot_name");
             if member_of(slot).is_none() {
@@ -233,8 +262,9 @@ impl Postgres {
             );
             self.session.rows(&query).await?;
         }
+
         for member in &missing {
-            // A slot that reserved WAL would have a position that its standby has not confirmed.
+            // P16: a slot that reserved WAL would have a position that its standby has not confirmed.
             let name = slot_name(*member);
             let query = format!(
                 "SELECT pg_create_physical_replication_slot('{name}') \
@@ -245,24 +275,33 @@ impl Postgres {
         Ok(!obsolete.is_empty() || !missing.is_empty())
     }
 
+    /// Derives the report and the other facts about slots from the rows of [`QUERY`].
     fn take_slots(&mut self, directive: &Directive, slots: &[Row]) {
         let members = self.slot_members(directive);
         let is_primary = self.role == Role::Primary;
-        let valid = || slots.iter().filter(|slot| !slot.is_true("is_invalid"));
-        // A standby's own slot does not follow the primary's, and may be replaced at any time.
-        let is_current = |slot: &&Row| {
-            slot.is_true("is_created") && (slot.is_true("synced") || !matches!(self.role, Role::Following(_)))
-        };
-        let logical = valid()
-            .filter(is_current)
-            .map(|slot| (slot.text("slot_name").to_owned(), slot.is_true("failover")));
-        // A standby that is too far behind continues without its slot, which can then be reset.
-        let offered = valid().filter(|slot| !slot.is_true("is_behind")).filter_map(member_of);
-        let physical = offered.filter(|member| members.contains(member)).collect();
-        let attached =
-            valid().filter(|slot| is_primary && slot.is_true("active") && slot.is_true("was_used"));
-        self.slots.report = Some(SlotReport { logical: logical.collect(), physical });
-        self.slots.attached = attached.filter_map(member_of).collect();
+        let is_following = matches!(self.role, Role::Following(_));
+
+        let mut logical = LogicalSlots::new();
+        let mut physical = BTreeSet::new();
+        let mut attached = BTreeSet::new();
+        for slot in slots.iter().filter(|slot| !slot.is_true("is_invalid")) {
+            // A standby's own slot does not follow the primary's, and may be replaced at any time.
+            if slot.is_true("is_created") && (slot.is_true("synced") || !is_following) {
+                logical.insert(slot.text("slot_name").to_owned(), slot.is_true("failover"));
+            }
+
+            let Some(member) = member_of(slot) else { continue };
+            // A standby that is too far behind continues without its slot, which can then be reset.
+            if !slot.is_true("is_behind") && members.contains(&member) {
+                physical.insert(member);
+            }
+            if is_primary && slot.is_true("active") && slot.is_true("was_used") {
+                attached.insert(member);
+            }
+        }
+
+        self.slots.report = Some(SlotReport { logical, physical });
+        self.slots.attached = attached;
         self.slots.has_copies = !is_primary && slots.iter().any(|slot| slot.is_true("synced"));
     }
 
@@ -272,16 +311,23 @@ impl Postgres {
         if self.role == Role::Primary && order.is_unsynchronized {
             self.session.rows("SELECT pg_log_standby_snapshot()").await?;
         }
-        let copies = slots.iter().filter(|slot| slot.is_true("synced"));
+
+        let copies: Vec<&Row> = slots.iter().filter(|slot| slot.is_true("synced")).collect();
         let is_current =
             |slot: &Row| order.failover.contains(slot.text("slot_name")) && !slot.is_true("is_invalid");
-        let differs = copies.clone().count() != order.failover.len() || !copies.into_iter().all(is_current);
-        let is_awaited = differs && self.slots.synchronizes(directive);
+        let differs = copies.len() != order.failover.len() || !copies.into_iter().all(is_current);
+        if !differs || !self.slots.synchronizes(directive) {
+            self.slots.awaited = None;
+            return Ok(());
+        }
+
         let now = task_clock::now();
-        self.slots.awaited.take_if(|(names, _)| !is_awaited || *names != order.failover);
-        if is_awaited
-            && now < self.slots.awaited.get_or_insert_with(|| (order.failover.clone(), now)).1 + PROMPT_TIME
-        {
+        let since = match &self.slots.awaited {
+            Some((names, since)) if *names == order.failover => *since,
+            Some(_) | None => now,
+        };
+        self.slots.awaited = Some((order.failover.clone(), since));
+        if now < since + PROMPT_TIME {
             self.signal_slot_sync(Signal::SIGHUP);
         }
         Ok(())

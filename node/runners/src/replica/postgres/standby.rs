@@ -8,6 +8,7 @@ use muster_core::promotion::{Directive, Fork, Order, Position};
 use muster_core::time::Timestamp;
 
 use super::config::{Role, URGENT_RETRY};
+use super::replay::Unchanged;
 use super::sql::Row;
 use super::tools::{self, Source};
 use super::{
@@ -70,7 +71,7 @@ pub(super) struct State {
     needs_copy: bool,
     problem: Option<String>,
     /// The activity of the startup process of a server that accepts no connections, and since when it is unchanged.
-    asleep: Option<(u64, Instant)>,
+    asleep: Option<Unchanged>,
     wal_end: Option<Background<Position>>,
 }
 
@@ -84,8 +85,13 @@ struct Idle {
 impl Idle {
     /// Whether it has searched for WAL again since then. On a busy host, the elapsed time alone does not prove that.
     fn has_retried(&self, sleeps: Option<u64>, retry: Duration) -> bool {
-        task_clock::now() >= self.since + 3 * retry
-            && self.sleeps.zip(sleeps).is_none_or(|(before, now)| now >= before + 2)
+        if task_clock::now() < self.since + 3 * retry {
+            return false;
+        }
+        match (self.sleeps, sleeps) {
+            (Some(before), Some(now)) => now >= before + 2,
+            _ => true,
+        }
     }
 }
 
@@ -98,7 +104,18 @@ fn count_sleeps(pid: &str) -> Option<u64> {
 /// The same, if the process is sleeping now, and not for a disk.
 fn count_sleeps_if_asleep(pid: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    count_sleeps(pid).filter(|_| status.contains("State:\tS"))
+    if !status.contains("State:\tS") {
+        return None;
+    }
+    count_sleeps(pid)
+}
+
+/// The position of a standby that is streaming.
+fn streamed_position(status: &Row) -> Option<Position> {
+    let timeline = status.number("received_tli")?;
+    // Until new WAL arrives, the receiver reports the start of the segment that it has requested.
+    let offset = status.lsn("flushed_lsn").max(status.lsn("replayed"))?;
+    Some(Position { timeline, offset })
 }
 
 /// Whether a query holds up the startup process.
@@ -126,6 +143,7 @@ impl Postgres {
         self.require_ready(directive).await
     }
 
+    /// P4: stops receiving, and returns the position with which the standby responds.
     pub(super) async fn stop_receiving(&mut self, directive: &Directive) -> Result<Position, Error> {
         if self.role != Role::Detached {
             self.role = Role::Detached;
@@ -135,25 +153,23 @@ impl Postgres {
         self.standby.response = None;
         self.hold = None;
         self.replay.bound = None;
+        // The archive must supply no more WAL either.
         self.close_gate()?;
+
+        // P14: a delayed standby responds with the position of its replay, which continues.
         self.standby.is_response_delayed = directive.delay().is_some();
         if self.standby.is_response_delayed {
             let position = self.replay_position(directive).await?;
-            return Ok(*self.standby.response.insert(position));
+            self.standby.response = Some(position);
+            return Ok(position);
         }
+
         let position = match self.require_ready(directive).await {
+            Ok(()) => self.query_wal_end(directive).await?,
             Err(Error::Pending(message)) => self.read_wal_end().await?.ok_or(Error::Pending(message))?,
             Err(error) => return Err(error),
-            Ok(()) => {
-                self.urgent_until = task_clock::now() + URGENT_TIME.max(5 * self.urgent_retry);
-                self.configure(directive).await?;
-                // From here on, the startup process reloads its configuration before it can start another receiver.
-                self.session.ping().await?;
-                self.stop_slot_sync(directive);
-                let offset = self.finish_replay(directive).await?;
-                Position { timeline: self.session.replay_timeline().await?, offset }
-            }
         };
+
         if history::has_later(&self.layout.wal(), position.timeline)? {
             // The server aims for a timeline that it has not reached. It could neither follow a primary on another branch,
             // nor record the correct parent when promoted.
@@ -163,8 +179,22 @@ impl Postgres {
             self.launch(directive).await?;
             return Err(Error::Pending("PostgreSQL is restarting".to_owned()));
         }
+
         self.standby.response = Some(position);
         Ok(position)
+    }
+
+    /// Removes the upstream of a server that accepts connections, and returns its position once it has replayed its WAL.
+    async fn query_wal_end(&mut self, directive: &Directive) -> Result<Position, Error> {
+        self.urgent_until = task_clock::now() + URGENT_TIME.max(5 * self.urgent_retry);
+        self.configure(directive).await?;
+        // From here on, the startup process reloads its configuration before it can start another receiver.
+        self.session.ping().await?;
+        self.stop_slot_sync(directive);
+
+        let offset = self.finish_replay(directive).await?;
+        let timeline = self.session.replay_timeline().await?;
+        Ok(Position { timeline, offset })
     }
 
     /// The position of a server that has replayed its WAL and still accepts no connections. Its sleep only chooses the moment: the
@@ -178,12 +208,13 @@ impl Postgres {
         if self.standby.wal_end.is_some() {
             return Background::take(&mut self.standby.wal_end).await.transpose();
         }
+
         let startup = self.processes("startup").pop();
         let sleeps = startup.and_then(|(pid, _)| count_sleeps_if_asleep(&pid.to_string()));
         let now = task_clock::now();
-        let unchanged = self.standby.asleep.filter(|(before, _)| Some(*before) == sleeps);
-        self.standby.asleep = unchanged.or(sleeps.map(|sleeps| (sleeps, now)));
-        if self.standby.asleep.take_if(|(_, since)| now >= *since + ASLEEP_TIME).is_some() {
+        self.standby.asleep = Unchanged::track(self.standby.asleep, sleeps, now);
+        if self.standby.asleep.is_some_and(|asleep| asleep.has_lasted(ASLEEP_TIME, now)) {
+            self.standby.asleep = None;
             log_line(
                 "PostgreSQL accepts no connections until it receives more WAL; reading its position with pg_waldump",
             );
@@ -196,34 +227,42 @@ impl Postgres {
     async fn finish_replay(&mut self, directive: &Directive) -> Result<u64, Error> {
         let deadline = task_clock::now() + DETACH_TIME.max(5 * self.urgent_retry);
         let mut idle: Option<Idle> = None;
-        let mut first = None;
+        let mut first_replayed = None;
+
         loop {
             let row = self.status().await?;
             let received = row.lsn("received").unwrap_or(0);
             let replayed = row.lsn("replayed").unwrap_or(0);
             let event = row.text("wait_event");
-            let first = *first.get_or_insert(replayed);
+            let replayed_at_start = *first_replayed.get_or_insert(replayed);
+
+            // An election ends a pause and conflicting queries.
             if row.is_true("is_paused") {
                 self.restart_if_too_small(directive).await?;
                 self.session.rows("SELECT pg_wal_replay_resume()").await?;
             } else if waits_for_query(&row) {
                 self.session.rows(END_TRANSACTIONS).await?;
             } else if event == OUT_OF_WAL && !row.is_true("has_receiver") {
-                // If more was received, either the last record is incomplete, or the startup process has not read it yet.
                 let sleeps = count_sleeps(row.text("pid"));
-                idle.take_if(|idle| idle.replayed != replayed);
+                if idle.as_ref().is_some_and(|idle| idle.replayed != replayed) {
+                    idle = None;
+                }
                 let idle = idle.get_or_insert(Idle { replayed, since: task_clock::now(), sleeps });
+
+                // If more was received, either the last record is incomplete, or the startup process has not read it yet.
                 if replayed >= received || idle.has_retried(sleeps, self.urgent_retry) {
                     return Ok(replayed);
                 }
             }
+
             if task_clock::now() >= deadline {
-                if idle.is_none() && replayed == first {
+                if idle.is_none() && replayed == replayed_at_start {
                     // The startup process waits only if a search for WAL takes less than the retry interval.
                     self.urgent_retry =
                         Backoff::new(URGENT_RETRY, LONGEST_URGENT_RETRY).after(self.urgent_retry);
                 }
                 self.examine_slow_replay(&row).await?;
+
                 let left = received.saturating_sub(replayed).div_ceil(1 << 20);
                 return Err(Error::Pending(format!("replaying the received WAL; about {left} MiB remain")));
             }
@@ -232,24 +271,32 @@ impl Postgres {
     }
 
     pub(super) async fn start_receiving(&mut self, directive: &Directive) -> Result<(), Error> {
-        if let Some(response) =
-            self.standby.response.filter(|_| self.standby.is_response_delayed && self.server.is_started())
+        // P14: a delayed standby may have received records after the fork, which it has not applied yet.
+        if let Some(response) = self.standby.response
+            && self.standby.is_response_delayed
+            && self.server.is_started()
         {
             self.discard_abandoned_wal(directive, response).await?;
         }
+
         let now = task_clock::now();
         self.forget_replay();
         self.role = Role::Following(upstream(directive)?.to_owned());
-        let followed_from =
-            self.standby.response.map(|position| position.offset).filter(|_| self.server.is_started());
+        let followed_from = match self.standby.response {
+            Some(response) if self.server.is_started() => Some(response.offset),
+            Some(_) | None => None,
+        };
         self.standby = State { next_probe: Some(now + PROBE_INTERVAL), followed_from, ..State::default() };
         self.urgent_retry = URGENT_RETRY;
+
+        // `launch` reveals the unlogged tables before the data follows a primary.
         if unlogged::are_hidden(&self.layout) {
             self.shut_down().await;
         }
         if !self.server.is_started() {
             return self.launch(directive).await;
         }
+
         self.urgent_until = now + URGENT_TIME;
         self.health.postpone();
         self.running.has_followed = true;
@@ -262,75 +309,104 @@ impl Postgres {
     }
 
     pub(super) async fn observe_standby(&mut self, directive: &Directive) -> Result<Observation, Error> {
-        let forks = match (&mut self.role, &directive.order, directive.upstream()) {
-            (Role::Following(host), Order::Follow { forks, .. }, Some((_, address))) => {
-                address.clone_into(host);
-                Some(forks)
-            }
-            _ => None,
-        };
-        match (self.require_ready(directive).await, self.standby.followed_from) {
+        let is_following = self.update_upstream(directive);
+        if let Err(error) = self.require_ready(directive).await {
             // It may need the archive before it accepts connections.
-            (Err(Error::Pending(message)), offset)
-                if offset.is_some() || (forks.is_some() && self.layout.spec.archive.is_some()) =>
-            {
-                let is_waiting = self.processes("walreceiver").is_empty();
-                self.examine_primary(directive, offset, is_waiting).await?;
-                if restore_gate::is_open(&self.layout) && !self.standby.has_restore_command {
-                    // This fails until the postmaster has its socket.
-                    self.standby.has_restore_command = self.configure_by_signal(directive).await.is_ok();
-                }
-                let sample = Sample { needs_copy: self.standby.needs_copy, ..Sample::default() };
-                return Ok(Observation {
-                    sample,
-                    message: Some(message),
-                    problem: self.standby.problem.clone(),
-                    doubt: None,
-                });
-            }
-            (ready, _) => ready?,
+            let may_need_wal =
+                self.standby.followed_from.is_some() || (is_following && self.layout.spec.archive.is_some());
+            return match error {
+                Error::Pending(message) if may_need_wal => self.observe_starting(directive, message).await,
+                error => Err(error),
+            };
         }
-        let mut observation =
-            Observation { problem: self.try_configure(directive).await?, ..Observation::default() };
+
+        let problem = self.try_configure(directive).await?;
+        let mut observation = Observation { problem, ..Observation::default() };
         let row = self.status().await?;
         if row.is_true("is_paused") {
             self.restart_if_too_small(directive).await?;
             observation.message = Some("replay is paused; resume it with pg_wal_replay_resume()".to_owned());
         }
-        if forks.is_none() {
+        if !is_following {
             return Ok(observation);
         }
-        // Until new WAL arrives, the receiver reports the start of the segment that it has requested.
-        let position = row.number("received_tli").zip(row.lsn("flushed_lsn").max(row.lsn("replayed")));
+
         // A receiver also has this status for a moment before the primary refuses its request.
         let has_advanced =
             self.standby.stalled_at.is_none_or(|stalled| row.lsn("flushed_lsn") > Some(stalled));
         if row.text("status") == "streaming" && has_advanced {
-            if std::mem::take(&mut self.standby).next_probe.is_some() {
-                self.close_gate()?;
-                pgbackrest::note_streaming(&self.layout)?;
-            }
-            self.standby.last_contact = Some(task_clock::now());
-            self.hold.iter().for_each(|hold| hold.note_received(row.lsn("flushed_lsn")));
-            self.watch_replay(&row, directive);
+            self.note_streaming(&row, directive)?;
             observation.sample.is_streaming = true;
-            observation.sample.position = position.map(|(timeline, offset)| Position { timeline, offset });
+            observation.sample.position = streamed_position(&row);
         } else if directive.delay().is_some() && self.has_wal_to_apply(&row) {
-            let next_probe = Some(task_clock::now() + PROBE_INTERVAL);
-            let State { replayed, last_contact, .. } = self.standby;
-            self.standby = State { next_probe, replayed, last_contact, ..State::default() };
-            // It may read the archive indefinitely.
-            if self.hold.take_if(|_| restore_gate::is_open(&self.layout)).is_some() {
-                pgbackrest::note_streaming(&self.layout)?;
-            }
+            self.note_delayed_replay()?;
             observation.sample.is_streaming = true;
         } else {
             let offset = row.lsn("received").max(row.lsn("replayed")).unwrap_or(0);
-            self.examine_primary(directive, Some(offset), row.text("wait_event") == OUT_OF_WAL).await?;
+            let is_waiting = row.text("wait_event") == OUT_OF_WAL;
+            self.examine_primary(directive, Some(offset), is_waiting).await?;
             observation.sample.needs_copy = self.standby.needs_copy;
             observation.problem = observation.problem.or_else(|| self.standby.problem.clone());
         }
         Ok(observation)
+    }
+
+    /// Takes the primary's current address. Returns whether the server follows a primary, and the directive still names one.
+    fn update_upstream(&mut self, directive: &Directive) -> bool {
+        let Role::Following(host) = &mut self.role else { return false };
+        let Order::Follow { .. } = directive.order else { return false };
+        let Some((_, address)) = directive.upstream() else { return false };
+        address.clone_into(host);
+        true
+    }
+
+    /// Measures a follower that accepts no connections yet.
+    async fn observe_starting(
+        &mut self,
+        directive: &Directive,
+        message: String,
+    ) -> Result<Observation, Error> {
+        let is_waiting = self.processes("walreceiver").is_empty();
+        self.examine_primary(directive, self.standby.followed_from, is_waiting).await?;
+
+        if restore_gate::is_open(&self.layout) && !self.standby.has_restore_command {
+            // This fails until the postmaster has its socket.
+            self.standby.has_restore_command = self.configure_by_signal(directive).await.is_ok();
+        }
+
+        let sample = Sample { needs_copy: self.standby.needs_copy, ..Sample::default() };
+        Ok(Observation { sample, message: Some(message), problem: self.standby.problem.clone(), doubt: None })
+    }
+
+    /// Ends the examination of the primary and the use of the archive, because the standby streams.
+    fn note_streaming(&mut self, status: &Row, directive: &Directive) -> Result<(), Error> {
+        let has_just_begun = self.standby.next_probe.is_some();
+        self.standby = State::default();
+        if has_just_begun {
+            self.close_gate()?;
+            pgbackrest::note_streaming(&self.layout)?;
+        }
+
+        self.standby.last_contact = Some(task_clock::now());
+        if let Some(hold) = &self.hold {
+            hold.note_received(status.lsn("flushed_lsn"));
+        }
+        self.watch_replay(status, directive);
+        Ok(())
+    }
+
+    /// Postpones the examination of the primary, because a delayed standby still has WAL to apply.
+    fn note_delayed_replay(&mut self) -> Result<(), Error> {
+        let next_probe = Some(task_clock::now() + PROBE_INTERVAL);
+        let State { replayed, last_contact, .. } = self.standby;
+        self.standby = State { next_probe, replayed, last_contact, ..State::default() };
+
+        // It may read the archive indefinitely.
+        if self.hold.is_some() && restore_gate::is_open(&self.layout) {
+            self.hold = None;
+            pgbackrest::note_streaming(&self.layout)?;
+        }
+        Ok(())
     }
 
     /// Finds out why the standby is not streaming. An unreachable primary is never a reason for a copy, or for reading the
@@ -344,12 +420,14 @@ impl Postgres {
         let Order::Follow { forks, .. } = &directive.order else { return Ok(()) };
         let now = task_clock::now();
         let bytes = self.running.segment_bytes;
+
         match Background::take(&mut self.standby.probe).await {
             Some(Ok(source)) if source.timeline == Some(directive.timeline) => {
                 self.standby.problem = None;
                 if let Some(offset) = offset {
                     self.compare(&source, directive, offset, is_waiting).await;
                 }
+
                 if self.is_repository_down() {
                     self.close_gate()?;
                 } else if self.layout.spec.archive.is_some()
@@ -359,6 +437,7 @@ impl Postgres {
                     self.standby.next_probe = Some(now + PROBE_INTERVAL);
                 }
             }
+            // The primary responds, but is not on the directive's timeline.
             Some(Ok(_)) => self.standby.problem = None,
             Some(Err(Error::Failed(text))) if text.contains(SHUTTING_DOWN) => {
                 self.standby.last_contact = Some(now)
@@ -367,18 +446,18 @@ impl Postgres {
             Some(Err(error)) => self.standby.problem = Some(error.to_string()),
             None => {}
         }
-        if now >= *self.standby.next_probe.get_or_insert(now + PROBE_INTERVAL) && self.standby.probe.is_none()
-        {
+
+        let next_probe = *self.standby.next_probe.get_or_insert(now + PROBE_INTERVAL);
+        if now >= next_probe && self.standby.probe.is_none() {
             let layout = self.layout.clone();
             let host = upstream(directive)?.to_owned();
             let start = |fork: &Fork| Position { timeline: fork.timeline, ..fork.parent };
             let segments: Vec<_> =
                 history::ancestry(forks).map(|fork| history::segment_name(start(fork), bytes)).collect();
+            let inspection = async move { tools::inspect_primary(&layout, &host, &segments).await };
+
             self.standby.next_probe = Some(now + PROBE_INTERVAL);
-            self.standby.probe =
-                Some(Background::spawn(
-                    async move { tools::inspect_primary(&layout, &host, &segments).await },
-                ));
+            self.standby.probe = Some(Background::spawn(inspection));
         }
         Ok(())
     }
@@ -387,25 +466,38 @@ impl Postgres {
     fn next_fork_segment(&self, directive: &Directive, offset: u64) -> Option<String> {
         let Order::Follow { forks, .. } = &directive.order else { return None };
         let bytes = self.running.segment_bytes;
+
+        // The newest fork comes first, so this is the earliest one after the offset.
         let fork = history::ancestry(forks).filter(|fork| fork.parent.offset > offset).last()?;
-        (fork.parent.offset / bytes == offset / bytes)
-            .then(|| history::segment_name(Position { timeline: fork.timeline, offset }, bytes))
+        let is_in_same_segment = fork.parent.offset / bytes == offset / bytes;
+        if !is_in_same_segment {
+            return None;
+        }
+        Some(history::segment_name(Position { timeline: fork.timeline, offset }, bytes))
     }
 
+    /// Decides whether the standby needs a copy, because it can never catch up with this primary.
     async fn compare(&mut self, source: &Source, directive: &Directive, offset: u64, is_waiting: bool) {
+        // The first 8 digits of a segment's name are its timeline, which is not compared.
         let segment = history::segment_name(Position { timeline: 0, offset }, self.running.segment_bytes);
         let is_removed = segment.get(8..).is_some_and(|needed| needed < source.oldest_segment.as_str())
             || self.next_fork_segment(directive, offset).is_some_and(|name| source.missing.contains(&name));
         // The archive may still supply the segment, so the standby must also have stopped advancing.
         let is_stalled = self.standby.stalled_at == Some(offset) && is_waiting;
+
         let cause = if self.identity().await.is_some_and(|own| own != source.identity) {
             Some("the primary has another system identifier")
+        } else if is_removed && is_stalled {
+            Some("the primary has removed WAL that this standby needs")
         } else {
-            (is_removed && is_stalled).then_some("the primary has removed WAL that this standby needs")
+            None
         };
-        if let Some(cause) = cause.filter(|_| !self.standby.needs_copy) {
+        if let Some(cause) = cause
+            && !self.standby.needs_copy
+        {
             log_line(cause);
         }
+
         self.standby.needs_copy = cause.is_some();
         self.standby.problem = None;
         self.standby.stalled_at = is_removed.then_some(offset);

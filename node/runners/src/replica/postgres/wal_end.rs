@@ -10,8 +10,10 @@ use super::tools::{self, ControlData};
 use super::{Layout, history};
 use crate::replica::backend::Error;
 
-/// The sizes of the header of a WAL page and of the first page of a segment, before alignment.
-const PAGE_HEADER_BYTES: (u64, u64) = (20, 36);
+/// The size of the header of a WAL page, before alignment.
+const PAGE_HEADER_BYTES: u64 = 20;
+/// The same for the first page of a segment.
+const SEGMENT_HEADER_BYTES: u64 = 36;
 
 /// The sizes with which the WAL was written.
 #[derive(Clone, Copy)]
@@ -33,17 +35,21 @@ pub(super) async fn find(layout: Layout) -> Result<Position, Error> {
     let checkpoint = control.position("Latest checkpoint's TimeLineID", "Latest checkpoint location")?;
     let minimum =
         control.position("Min recovery ending loc's timeline", "Minimum recovery ending location")?;
+
     let mut end: Option<Position> = None;
     for start in history::starts_from(&layout.wal(), checkpoint)? {
+        // The records end before this timeline begins.
         if end.is_some_and(|end| end.offset < start.offset) {
             break;
         }
+
         // The server may have the history file of a timeline without any of its records.
         let Some(line) = tools::last_wal_record(&layout, &control, start).await? else { continue };
         let offset = end_of_record(&line, geometry)
             .ok_or_else(|| Error::Failed(format!("pg_waldump printed {line:?}")))?;
         end = Some(Position { timeline: start.timeline, offset });
     }
+
     end.filter(|end| end.offset >= minimum.offset).ok_or_else(|| {
         Error::Failed(format!(
             "the WAL in {} ends before the data is consistent; run 'musterctl service reinit' once another instance is the primary",
@@ -54,18 +60,34 @@ pub(super) async fn find(layout: Layout) -> Result<Position, Error> {
 
 /// The end of the record in a line of `pg_waldump`.
 fn end_of_record(line: &str, Geometry { page, segment, alignment }: Geometry) -> Option<u64> {
-    let field = |label: &str| Some(line.split_once(label)?.1.split_once(',')?.0.trim());
-    let mut left = u64::from(field("(rec/tot):")?.split_once('/')?.1.trim().parse::<u32>().ok()?);
-    let mut at = parse_lsn(field(" lsn:")?)?;
-    while left > page - at % page {
-        left -= page - at % page;
-        at = at.checked_add(page - at % page)?;
-        let header = if at % segment == 0 { PAGE_HEADER_BYTES.1 } else { PAGE_HEADER_BYTES.0 };
+    let (_, total_length) = field(line, "(rec/tot):")?.split_once('/')?;
+    let mut left = u64::from(total_length.trim().parse::<u32>().ok()?);
+    let mut at = parse_lsn(field(line, " lsn:")?)?;
+
+    // The record continues after the header of each page that it enters.
+    loop {
+        let rest_of_page = page - at % page;
+        if left <= rest_of_page {
+            break;
+        }
+        left -= rest_of_page;
+        at = at.checked_add(rest_of_page)?;
+
+        let header = if at % segment == 0 { SEGMENT_HEADER_BYTES } else { PAGE_HEADER_BYTES };
         at = at.checked_add(header.next_multiple_of(alignment))?;
     }
+
     // The rest of a segment belongs to the record that switches to the next one.
     let is_switch = line.starts_with("rmgr: XLOG ") && line.contains("desc: SWITCH");
-    at.checked_add(left)?.checked_next_multiple_of(if is_switch { segment } else { alignment })
+    let boundary = if is_switch { segment } else { alignment };
+    at.checked_add(left)?.checked_next_multiple_of(boundary)
+}
+
+/// The text between a label and the next comma.
+fn field<'a>(line: &'a str, label: &str) -> Option<&'a str> {
+    let (_, rest) = line.split_once(label)?;
+    let (value, _) = rest.split_once(',')?;
+    Some(value.trim())
 }
 
 #[cfg(test)]

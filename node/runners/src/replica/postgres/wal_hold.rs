@@ -41,6 +41,7 @@ impl Hold {
         let slot = format!("muster_copy_{member}_{:x}", data_dir::random()?);
         let application = slot.replace('_', "-");
         let mut session = Session::open(layout, host)?;
+
         let created = session
             .numbers(&format!(
                 "SET idle_in_transaction_session_timeout = {}; \
@@ -54,6 +55,7 @@ impl Hold {
                 "cannot reserve WAL on the primary: {error}; each copy needs 2 of max_replication_slots and 3 of max_wal_senders"
             ))
         })?;
+
         let (received, progress) = watch::channel(None);
         let margin = segment_bytes.unwrap_or(0).saturating_mul(MARGIN_SEGMENTS);
         let keeper = Keeper { session, slot, application: application.clone(), margin, received: progress };
@@ -88,30 +90,37 @@ impl Keeper {
              WHERE application_name = '{}'), pg_size_bytes(current_setting('max_slot_wal_keep_size'))",
             self.slot, self.application
         );
+        let exceeded = || Error::Failed("it has reached its limit; raise max_slot_wal_keep_size".to_owned());
+
         loop {
             let [kept, end, copied, limit] = self.session.numbers(&query).await?;
-            let exceeded =
-                || Error::Failed("it has reached its limit; raise max_slot_wal_keep_size".to_owned());
-            let (kept, end) = kept.zip(end).ok_or_else(exceeded)?;
+            let kept = kept.ok_or_else(exceeded)?;
+            let end = end.ok_or_else(exceeded)?;
+
+            // The WAL is stored first by `pg_basebackup`, and then by the standby's receiver.
             let stored = copied.max(*self.received.borrow()).unwrap_or(0);
             let needed = kept.max(stored.saturating_sub(self.margin));
             if end.saturating_sub(needed) > limit.unwrap_or(MAX_KEPT_BYTES) {
                 return Err(exceeded());
             }
             if needed > kept {
-                let slot = &self.slot;
-                let high = needed >> 32;
-                let low = needed & 0xffff_ffff;
-                let advance = format!(
-                    "COMMIT; SELECT end_lsn FROM pg_replication_slot_advance('{slot}', '{high:X}/{low:X}')"
-                );
-                self.session.numbers::<1>(&advance).await?;
+                self.advance_slot(needed).await?;
             }
+
             sleep(ADVANCE_INTERVAL).await;
             if *self.received.borrow() >= Some(end) {
                 return Ok(());
             }
         }
+    }
+
+    async fn advance_slot(&mut self, offset: u64) -> Result<(), Error> {
+        let slot = &self.slot;
+        let high = offset >> 32;
+        let low = offset & 0xffff_ffff;
+        let query =
+            format!("COMMIT; SELECT end_lsn FROM pg_replication_slot_advance('{slot}', '{high:X}/{low:X}')");
+        self.session.numbers::<1>(&query).await.map(drop)
     }
 }
 
@@ -125,10 +134,12 @@ struct Session {
 impl Session {
     fn open(layout: &Layout, host: &str) -> Result<Self, Error> {
         let mut command = tools::client(layout, "psql", "--dbname", host);
-        let mut job =
-            process::spawn(command.args(["-XAtqw", "--set=ON_ERROR_STOP=1"]).stdin(Stdio::piped()))?;
-        let pipes = job.0.stdin.take().zip(job.0.stdout.take());
-        let (input, output) = pipes.ok_or_else(|| Error::Failed("psql has no pipes".to_owned()))?;
+        command.args(["-XAtqw", "--set=ON_ERROR_STOP=1"]).stdin(Stdio::piped());
+        let mut job = process::spawn(&mut command)?;
+
+        let no_pipes = || Error::Failed("psql has no pipes".to_owned());
+        let input = job.0.stdin.take().ok_or_else(no_pipes)?;
+        let output = job.0.stdout.take().ok_or_else(no_pipes)?;
         Ok(Self { job, input, output: BufReader::new(output).lines() })
     }
 
@@ -136,9 +147,14 @@ impl Session {
     async fn numbers<const N: usize>(&mut self, sql: &str) -> Result<[Option<u64>; N], Error> {
         let exchange = async {
             let sent = self.input.write_all(format!("{sql}; BEGIN;\n").as_bytes()).await;
-            if let (Ok(()), Ok(Some(line))) = (sent, self.output.next_line().await) {
+            let response = self.output.next_line().await;
+            if sent.is_ok()
+                && let Ok(Some(line)) = response
+            {
                 return Ok(line);
             }
+
+            // With ON_ERROR_STOP, `psql` exits after it has printed an error.
             let mut text = String::new();
             if let Some(mut stderr) = self.job.0.stderr.take() {
                 let _is_complete = stderr.read_to_string(&mut text).await;
@@ -147,6 +163,7 @@ impl Session {
         };
         let late = |_| Error::Failed(format!("no response for {} s", SILENCE.as_secs()));
         let line = timeout(SILENCE, exchange).await.map_err(late)??;
+
         let mut fields = line.split('|').map(|field| parse_lsn(field).or_else(|| field.parse().ok()));
         Ok(std::array::from_fn(|_| fields.next().flatten()))
     }

@@ -50,50 +50,73 @@ pub(super) fn change(change: &Change, agent: &Path) -> Result<(), VolumeError> {
             }
             Some(_) | None => Err(VolumeError("the copy is not attached".to_owned())),
         },
-        Change::Down(service) => with_record(service, |record, seen| match seen.holder {
-            // A holder that has not promoted it waits for the new resource.
-            _ if !seen.is_primary => drbd::down(record),
-            Some(_) => Err(VolumeError(format!("the previous volumes of {service} are still mounted"))),
-            None => give_up(record),
+        Change::Down(service) => with_record(service, |record, seen| {
+            if !seen.is_primary {
+                // A holder that has not promoted it waits for the new resource.
+                drbd::down(record)
+            } else if seen.holder.is_some() {
+                Err(VolumeError(format!("the previous volumes of {service} are still mounted")))
+            } else {
+                give_up(record)
+            }
         }),
     }
 }
 
+/// Acts on a resource under its lock. Does nothing if it has no record.
 fn with_record(
     service: &ServiceName,
     act: impl FnOnce(&Record, Observation) -> Result<(), VolumeError>,
 ) -> Result<(), VolumeError> {
     let _lock = record::lock(service)?;
-    Record::read(service)?.map_or(Ok(()), |record| act(&record, record.observe_now()?))
+    let Some(record) = Record::read(service)? else { return Ok(()) };
+    act(&record, record.observe_now()?)
 }
 
 /// Returns whether another step may follow.
 fn take_step(resource: &Resource, secret: Option<&str>, agent: &Path) -> Result<bool, VolumeError> {
     let service = &resource.name.service;
     let _lock = record::lock(service)?;
+
     let Some(record) = Record::read(service)? else {
         let attaches = next_step(&resource.directive, &Observation::default()) == Some(Step::Attach);
-        return if attaches { drbd::attach(resource, agent).map(|()| true) } else { Ok(false) };
+        if attaches {
+            drbd::attach(resource, agent)?;
+        }
+        return Ok(attaches);
     };
     if !record.matches(resource) {
         return Err(VolumeError(format!("the previous copy of the volumes of {service} is still attached")));
     }
+
     let seen =
         record.observe_for(resource, &record::kernel()?).map_err(VolumeError::io(record::DIRECTORY))?;
-    match next_step(&resource.directive, &seen) {
-        None if needs_resize(resource, &seen) => return drbd::resize(resource).map(|()| false),
-        None => return Ok(false),
-        Some(Step::Attach) => drbd::attach(resource, agent)?,
-        Some(Step::Down) => drbd::down(&record)?,
-        Some(Step::Connect { discard }) => {
-            let Some((connection, secret)) = Connection::of(resource).zip(secret) else { return Ok(false) };
-            // DRBD continues by itself. If it refuses the peer, the next attempt needs a newer directive.
-            return drbd::connect(&record, connection, secret, discard).map(|()| false);
+    let Some(step) = next_step(&resource.directive, &seen) else {
+        if needs_resize(resource, &seen) {
+            drbd::resize(resource)?;
         }
-        Some(Step::Disconnect) => drbd::disconnect(&record)?,
-        Some(Step::Initialize) => return drbd::initialize(&record).map(|()| false),
-        Some(Step::InitializeAlone) => drbd::initialize_alone(&record)?,
-        Some(Step::Demote | Step::Abandon) => give_up(&record)?,
+        return Ok(false);
+    };
+
+    match step {
+        Step::Attach => drbd::attach(resource, agent)?,
+        Step::Down => drbd::down(&record)?,
+        Step::Connect { discard } => {
+            if let Some(connection) = Connection::of(resource)
+                && let Some(secret) = secret
+            {
+                drbd::connect(&record, connection, secret, discard)?;
+            }
+            // DRBD continues by itself. If it refuses the peer, the next attempt needs a newer directive.
+            return Ok(false);
+        }
+        Step::Disconnect => drbd::disconnect(&record)?,
+        Step::Initialize => {
+            drbd::initialize(&record)?;
+            return Ok(false);
+        }
+        Step::InitializeAlone => drbd::initialize_alone(&record)?,
+        Step::Demote | Step::Abandon => give_up(&record)?,
     }
     Ok(true)
 }
@@ -101,14 +124,16 @@ fn take_step(resource: &Resource, secret: Option<&str>, agent: &Path) -> Result<
 /// Takes one step to end the role of a primary that has no holder. No holder can promote it meanwhile, because of the lock.
 fn give_up(record: &Record) -> Result<(), VolumeError> {
     match next_step(&Directive::default(), &record.observe_now()?) {
-        Some(Step::Disconnect) => return drbd::disconnect(record),
-        Some(Step::Demote) => return drbd::demote(record),
-        Some(Step::Abandon) => {}
-        Some(_) | None => return Ok(()),
+        Some(Step::Disconnect) => drbd::disconnect(record),
+        Some(Step::Demote) => drbd::demote(record),
+        Some(Step::Abandon) => {
+            // V6: the tasks must have been killed before their writes are resumed.
+            std::thread::sleep(KILL_TIME);
+            // The connection may have returned.
+            if record.observe_now()?.is_suspended { drbd::abandon(record) } else { Ok(()) }
+        }
+        Some(_) | None => Ok(()),
     }
-    std::thread::sleep(KILL_TIME);
-    // The connection may have returned.
-    if record.observe_now()?.is_suspended { drbd::abandon(record) } else { Ok(()) }
 }
 
 /// Returns once the copy is secondary, or another holder uses it. The guard limits the time and repeats the call.
@@ -120,6 +145,8 @@ pub(super) fn release(service: &ServiceName) -> Result<(), VolumeError> {
         if !seen.is_primary || seen.holder.is_some() {
             return Ok(());
         }
+
+        // A demotion fails until the kernel has unmounted the file systems.
         if give_up(&record).is_err() {
             drop(lock);
             std::thread::sleep(DEMOTION_PAUSE);

@@ -58,8 +58,12 @@ fn for_minors(
     selects: impl Fn(kernel::Minor) -> bool,
 ) -> Result<(), VolumeError> {
     let kernel = record::kernel()?;
-    let mut minors = record.minors.iter().filter(|minor| selects(kernel.minor(**minor)));
-    minors.try_for_each(|minor| setup(&[command, &[&minor.to_string()]].concat()))
+    for minor in &record.minors {
+        if selects(kernel.minor(*minor)) {
+            setup(&[command, &[&minor.to_string()]].concat())?;
+        }
+    }
+    Ok(())
 }
 
 fn size_option(bytes: u64) -> String {
@@ -72,7 +76,9 @@ pub(super) fn attach(resource: &Resource, agent: &Path) -> Result<(), VolumeErro
     let name = resource_name(service);
     let open = |minor| pool::open(&resource.pool, &resource.name, minor);
     let disks = resource.volumes.iter().map(|volume| open(volume.minor)).collect::<Result<Vec<_>, _>>()?;
+    // V11: a mark below the recorded one shows that the pool was restored from an earlier image.
     let is_rolled_back = pool::mark::is_below(resource)?;
+
     // An interrupted attempt may have left a resource without disks.
     let _absent = setup(&["down", &name]);
     handler::install(resource, &disks)?;
@@ -80,17 +86,20 @@ pub(super) fn attach(resource: &Resource, agent: &Path) -> Result<(), VolumeErro
     for (index, volume) in resource.volumes.iter().enumerate() {
         setup(&["new-minor", &name, &volume.minor.to_string(), &index.to_string()])?;
     }
+
     // Only now is it certain that the minors do not belong to another resource.
+    let was_abandoned = record::remove(&abandoned_marker(&resource.name))?;
     let record = Record {
         name: resource.name.clone(),
         pool: resource.pool.clone(),
         minors: resource.volumes.iter().map(|volume| volume.minor).collect(),
         agent: agent.to_owned(),
         connection: None,
-        was_abandoned: record::remove(&abandoned_marker(&resource.name))?,
+        was_abandoned,
         is_rolled_back,
     };
     record.write()?;
+
     for (volume, disks) in resource.volumes.iter().zip(&disks) {
         let size = size_option(disks.attach_size(volume.agreed_bytes)?);
         let minor = volume.minor.to_string();
@@ -107,6 +116,7 @@ pub(super) fn down(record: &Record) -> Result<(), VolumeError> {
     let service = &record.name.service;
     disconnect(record)?;
     setup(&["down", &resource_name(service)])?;
+
     record::remove(&record::path(service, "res"))?;
     record::remove(&record::path(service, "json"))?;
     record.minors.iter().try_for_each(|minor| pool::close(&record.pool, &record.name, *minor))
@@ -118,7 +128,9 @@ pub(super) fn connect(
     secret: &str,
     discard: bool,
 ) -> Result<(), VolumeError> {
+    // V9: `Record::all` relies on a connection being recorded before it is made.
     Record { connection: Some(connection), ..record.clone() }.write()?;
+
     let name = resource_name(&record.name.service);
     let [local, remote] = connection.addresses();
     let secret = format!("--shared-secret={secret}");
@@ -128,7 +140,12 @@ pub(super) fn connect(
 
 pub(super) fn disconnect(record: &Record) -> Result<(), VolumeError> {
     let is_configured = record.observe_now()?.link > Link::StandAlone;
-    let Some(connection) = record.connection.filter(|_| is_configured) else { return Ok(()) };
+    if !is_configured {
+        return Ok(());
+    }
+    let Some(connection) = record.connection else { return Ok(()) };
+
+    // Without `--force`, DRBD would mark a secondary as `Outdated`.
     let [local, remote] = connection.addresses();
     setup(&["disconnect", &local, &remote, "--force"])
 }
@@ -151,7 +168,9 @@ pub(super) fn promote(record: &Record, force: bool) -> Result<(), VolumeError> {
 
 /// Fails while a file system is mounted.
 pub(super) fn demote(record: &Record) -> Result<(), VolumeError> {
-    record.minors.iter().copied().for_each(record::forget_write_probe);
+    for minor in &record.minors {
+        record::forget_write_probe(*minor);
+    }
     for_minors(record, &["secondary"], |minor| minor.is_primary)
 }
 
@@ -168,16 +187,22 @@ pub(super) fn abandon(record: &Record) -> Result<(), VolumeError> {
         // The exclusion was committed meanwhile.
         return Ok(());
     }
+
+    // V5: the marker lets this disk count as complete when it is attached again as `Consistent`.
     if seen.disk == Disk::UpToDate {
         record::write(&abandoned_marker(&record.name), &[])?;
     }
+
+    // I/O may resume only when no device has a disk to write to.
     for_minors(record, &["detach", "--force"], |minor| minor.disk != Disk::Diskless)?;
     let kernel = record::kernel()?;
     if record.minors.iter().any(|minor| kernel.minor(*minor).disk != Disk::Diskless) {
         return Err(VolumeError(format!("cannot detach the volumes of {}", record.name.service)));
     }
+
     // This resumes all devices of the resource.
-    record.minors.first().map_or(Ok(()), |minor| setup(&["resume-io", &minor.to_string()]))
+    let Some(minor) = record.minors.first() else { return Ok(()) };
+    setup(&["resume-io", &minor.to_string()])
 }
 
 /// Exists from [`abandon`] until the next [`attach`].
@@ -189,11 +214,15 @@ fn abandoned_marker(name: &super::protocol::CopyName) -> PathBuf {
 pub(super) fn resize(resource: &Resource) -> Result<(), VolumeError> {
     // Without a peer, DRBD would keep the size that the peer last had. A later second copy is filled in full.
     let assumption = if resource.directive.is_single { "--assume-peer-has-space" } else { "--assume-clean" };
-    let mut small = resource.volumes.iter().filter(|it| kernel::device_bytes(it.minor) < it.agreed_bytes);
-    small.try_for_each(|volume| {
-        pool::open(&resource.pool, &resource.name, volume.minor)?;
-        setup_to_end(&["resize", &volume.minor.to_string(), &size_option(volume.agreed_bytes), assumption])
-    })
+
+    for volume in &resource.volumes {
+        if kernel::device_bytes(volume.minor) < volume.agreed_bytes {
+            pool::open(&resource.pool, &resource.name, volume.minor)?;
+            let size = size_option(volume.agreed_bytes);
+            setup_to_end(&["resize", &volume.minor.to_string(), &size, assumption])?;
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn verify(record: &Record) -> Result<(), VolumeError> {

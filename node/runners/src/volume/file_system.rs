@@ -42,7 +42,11 @@ pub(super) fn format(
     log: &dyn Fn(&str),
 ) -> Result<(), VolumeError> {
     let source = volume.import.as_deref().map(import::find).transpose()?;
-    let owner = owner.filter(|_| source.is_none()).map(find_owner).transpose()?;
+    let owner = match owner {
+        Some(owner) if source.is_none() => Some(find_owner(owner)?),
+        Some(_) | None => None,
+    };
+
     log(&format!("formatting volume {} as {}", volume.name, volume.file_system.as_str()));
     let (program, options): (_, &[&str]) = match volume.file_system {
         // The layout for small file systems, with blocks of 1 KiB, would not suit a volume that grows.
@@ -52,6 +56,7 @@ pub(super) fn format(
         FileSystem::Xfs => ("mkfs.xfs", &["-q", "-f", "-K"]),
     };
     tool::run_to_end(program, options.iter().map(OsStr::new).chain([device.as_os_str()]))?;
+
     let root = PathBuf::from(format!("{STAGING}/{}", volume.minor));
     fs::create_dir_all(&root).map_err(VolumeError::io(root.display()))?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
@@ -60,6 +65,8 @@ pub(super) fn format(
     };
     mount(Some(device), &root, Some(volume.file_system.as_str()), flags, None::<&str>)
         .map_err(|errno| failed("mount", errno))?;
+
+    // The file system is unmounted even if it could not be filled.
     let filled = fill(&root, source.as_deref(), owner, log);
     let unmounted = unmount(&root).map_err(|errno| failed("unmount", errno));
     let _in_use = fs::remove_dir(&root);
@@ -86,6 +93,7 @@ fn fill(
     let failed = || VolumeError::io("cannot write to the new file system");
     // Opened first, so that the flush reports every write error since then.
     let directory = File::open(root).map_err(failed())?;
+
     // Databases refuse to initialize a directory that is not empty. e2fsck creates this one again when it needs it.
     let _absent = fs::remove_dir(root.join("lost+found"));
     if let Some((user, group)) = owner {
@@ -94,6 +102,7 @@ fn fill(
     if let Some(source) = source {
         import::copy(source, root, log)?;
     }
+
     disk::write_out(directory).map_err(failed())
 }
 
@@ -104,10 +113,17 @@ fn find_owner(owner: &str) -> Result<(u32, u32), VolumeError> {
             errno => format!("cannot look up {kind} {name}: {errno}"),
         })
     };
-    let (user, group) = owner.split_once(':').map_or((owner, None), |(user, group)| (user, Some(group)));
-    let user = HostUser::find(user).map_err(|errno| failed("user", user, errno))?;
-    let group = group.map(|name| account::find_group(name).map_err(|errno| failed("group", name, errno)));
-    Ok((user.uid.as_raw(), group.transpose()?.unwrap_or(user.gid).as_raw()))
+    let (user_name, group_name) = match owner.split_once(':') {
+        Some((user, group)) => (user, Some(group)),
+        None => (owner, None),
+    };
+
+    let user = HostUser::find(user_name).map_err(|errno| failed("user", user_name, errno))?;
+    let group = match group_name {
+        Some(name) => account::find_group(name).map_err(|errno| failed("group", name, errno))?,
+        None => user.gid,
+    };
+    Ok((user.uid.as_raw(), group.as_raw()))
 }
 
 /// Prepares a device for mounting. It reads only the superblock, unless ext4 has recorded errors there: the kernel replays the
@@ -124,6 +140,7 @@ pub(super) fn check(device: &Path, kind: FileSystem, log: &dyn Fn(&str)) -> Resu
     if !superblock.has_errors {
         return Ok(());
     }
+
     log(&format!("the file system on {shown} has recorded errors; running e2fsck"));
     match run_checker("e2fsck", &["-p"], device, log)? {
         Some(0..=E2FSCK_REPAIRED) => Ok(()),
@@ -142,15 +159,16 @@ pub(super) fn repair_on_request(
     log: &dyn Fn(&str),
 ) -> Result<(), VolumeError> {
     let has = |wanted| options.split(',').any(|option| option.trim() == wanted);
-    let (program, arguments, repaired): (_, &[&str], _) = match kind {
+    let (program, arguments, highest_success): (_, &[&str], _) = match kind {
         FileSystem::Xfs if has("x-repair-zero-log") => ("xfs_repair", &["-L"], 0),
         _ if !has("x-repair") => return Ok(()),
         FileSystem::Xfs => ("xfs_repair", &[], 0),
         FileSystem::Ext4 => ("e2fsck", &["-f", "-y"], E2FSCK_REPAIRED),
     };
+
     log(&format!("running {program}, as the mount options request; remove that option afterwards"));
     match run_checker(program, arguments, device, log)? {
-        Some(status) if status <= repaired => Ok(()),
+        Some(status) if status <= highest_success => Ok(()),
         Some(XFS_REPAIR_DIRTY_LOG) if kind == FileSystem::Xfs => {
             log(
                 "the log must be replayed first: restart the service, or use x-repair-zero-log if the mount fails",
@@ -172,7 +190,9 @@ fn run_checker(
         .map_err(VolumeError::io(program))?;
     for report in [output.stdout, output.stderr] {
         let report = String::from_utf8_lossy(&report);
-        report.lines().filter(|line| !line.trim().is_empty()).take(REPORT_LINES_MAX).for_each(log);
+        for line in report.lines().filter(|line| !line.trim().is_empty()).take(REPORT_LINES_MAX) {
+            log(line);
+        }
     }
     Ok(output.status.code())
 }
@@ -194,19 +214,22 @@ pub(super) fn fills_device(device: &Path, mount_point: &Path, kind: FileSystem) 
     let measure = || {
         let mut file = File::open(device).ok()?;
         let superblock = Superblock::parse(&header(&file).ok()?, kind)?;
-        let (blocks, tail) = match kind {
-            FileSystem::Ext4 if superblock.blocks.is_multiple_of(superblock.group_blocks) => {
-                (superblock.blocks, EXT4_TAIL_BYTES)
-            }
-            FileSystem::Ext4 => (superblock.blocks, TAIL_BYTES),
+
+        let blocks = match kind {
+            FileSystem::Ext4 => superblock.blocks,
             // XFS bypasses the device's cache, and writes its superblock late. statvfs omits the log.
-            FileSystem::Xfs => (
-                rustix::fs::statvfs(mount_point).ok()?.f_blocks.checked_add(superblock.log_blocks)?,
-                TAIL_BYTES,
-            ),
+            FileSystem::Xfs => {
+                rustix::fs::statvfs(mount_point).ok()?.f_blocks.checked_add(superblock.log_blocks)?
+            }
         };
+        let tail_bytes = match kind {
+            FileSystem::Ext4 if blocks.is_multiple_of(superblock.group_blocks) => EXT4_TAIL_BYTES,
+            FileSystem::Ext4 | FileSystem::Xfs => TAIL_BYTES,
+        };
+
         let device_bytes = file.seek(SeekFrom::End(0)).ok()?;
-        Some(device_bytes.saturating_sub(blocks.saturating_mul(superblock.block_bytes)) < tail)
+        let unused_bytes = device_bytes.saturating_sub(blocks.saturating_mul(superblock.block_bytes));
+        Some(unused_bytes < tail_bytes)
     };
     measure().unwrap_or(true)
 }
@@ -246,7 +269,10 @@ impl Superblock {
                 let field = |offset: usize| u32::from_le_bytes(word(1024 + offset));
                 let magic = field(0x38) & 0xffff;
                 let state = field(0x38) >> 16;
-                (magic == 0xef53).then_some(Self {
+                if magic != 0xef53 {
+                    return None;
+                }
+                Some(Self {
                     block_bytes: 1024_u64.checked_shl(field(0x18))?,
                     blocks: u64::from(field(0x04)) | (u64::from(field(0x150)) << 32),
                     group_blocks: field(0x20).into(),
@@ -257,11 +283,10 @@ impl Superblock {
             FileSystem::Xfs => {
                 // The offsets are those of struct xfs_dsb.
                 let field = |offset| u64::from(u32::from_be_bytes(word(offset)));
-                (word(0) == *b"XFSB").then(|| Self {
-                    block_bytes: field(4),
-                    log_blocks: field(96),
-                    ..Self::default()
-                })
+                if word(0) != *b"XFSB" {
+                    return None;
+                }
+                Some(Self { block_bytes: field(4), log_blocks: field(96), ..Self::default() })
             }
         }
     }

@@ -37,18 +37,21 @@ const HOST_SECTION: &str = "  on \"_this_host\" {";
 pub(super) fn run(service: &ServiceName) -> Result<u8, VolumeError> {
     let Some(record) = Record::read(service)? else { return Ok(FAILED) };
     let is_held = || record.observe_now().is_ok_and(|seen| seen.holder.is_some());
+    let has_accepted_loss = || {
+        let answer = agent::ask(&record, &Question::Resource(service.clone()), is_held);
+        matches!(answer, Answer::Resource(resource) if resource.directive.is_forced)
+    };
+
     loop {
         let seen = record.observe_now()?;
-        let is_forced = matches!(seen.disk, Disk::Consistent | Disk::Outdated)
-            && matches!(
-                agent::ask(&record, &Question::Resource(service.clone()), is_held),
-                Answer::Resource(resource) if resource.directive.is_forced
-            );
+        // V5: an accepted loss matters only for a disk in these states, so the agent is not asked otherwise.
+        let is_forced = matches!(seen.disk, Disk::Consistent | Disk::Outdated) && has_accepted_loss();
+
         match fencing::<Sound>(is_forced, &seen) {
             Fencing::Exclude(generation) => {
-                if agent::ask(&record, &Question::Exclude(service.clone(), generation), is_held)
-                    == Answer::Done
-                {
+                // V3: this copy may write alone only after the exclusion is committed.
+                let answer = agent::ask(&record, &Question::Exclude(service.clone(), generation), is_held);
+                if answer == Answer::Done {
                     return Ok(PEER_IS_OUTDATED);
                 }
                 // A promotion blocks all other commands, so its holder repeats it instead.
@@ -56,9 +59,12 @@ pub(super) fn run(service: &ServiceName) -> Result<u8, VolumeError> {
                     return Ok(FAILED);
                 }
             }
-            // I/O stays suspended until the agent has killed the tasks, because some of their writes would succeed.
+            // V6: I/O stays suspended until the agent has killed the tasks, because some of their writes would succeed.
             Fencing::Abandon if seen.holder.is_some() => {}
-            Fencing::Abandon => return release_in_background(service).map(|()| FAILED),
+            Fencing::Abandon => {
+                release_in_background(service)?;
+                return Ok(FAILED);
+            }
             Fencing::Fail => return Ok(FAILED),
         }
         std::thread::sleep(RETRY_PAUSE);
@@ -100,20 +106,23 @@ pub(super) fn inspect(name: &CopyName) -> Result<(), VolumeError> {
     let Some(record) = Record::read(service)?.filter(|record| record.name == *name) else { return Ok(()) };
     remove_host_name(service)?;
     check(service)?;
+
     // A promotion must not wait for the programs.
     drop(lock);
     if let Err(error) = check_programs(service) {
         // The copy may have been detached meanwhile, together with its configuration.
         return if record::path(service, "res").exists() { Err(error) } else { Ok(()) };
     }
+
     let question = Question::Resource(service.clone());
-    if (0..AGENT_ATTEMPTS).all(|_| matches!(agent::ask(&record, &question, || true), Answer::Wait(_))) {
-        let socket = record.agent.display();
-        return Err(VolumeError(format!(
-            "DRBD's handler cannot reach the agent at {socket}; restart the agent"
-        )));
+    for _ in 0..AGENT_ATTEMPTS {
+        let answer = agent::ask(&record, &question, || true);
+        if !matches!(answer, Answer::Wait(_)) {
+            return Ok(());
+        }
     }
-    Ok(())
+    let socket = record.agent.display();
+    Err(VolumeError(format!("DRBD's handler cannot reach the agent at {socket}; restart the agent")))
 }
 
 /// Checks that the kernel can start `drbdadm`, and `drbdadm` the handler.
@@ -127,14 +136,14 @@ fn check_programs(service: &ServiceName) -> Result<(), VolumeError> {
             ))
         })?;
     }
+
     let text = std::fs::read_to_string(record::path(service, "res")).unwrap_or_default();
     let program = text.split_once("fence-peer \"").and_then(|(_, command)| command.split(' ').next());
-    program.map_or(Ok(()), |program| {
-        check_handler(program).map_err(|why| {
-            VolumeError(format!(
-                "no failover is possible, because DRBD cannot run {program}; install it again ({why})"
-            ))
-        })
+    let Some(program) = program else { return Ok(()) };
+    check_handler(program).map_err(|why| {
+        VolumeError(format!(
+            "no failover is possible, because DRBD cannot run {program}; install it again ({why})"
+        ))
     })
 }
 
@@ -151,11 +160,13 @@ fn check_helper(helper: &str, service: &ServiceName) -> Result<(), VolumeError> 
 
 /// The handler's program is usually the one that is running, which needs no test.
 fn check_handler(program: &str) -> Result<(), VolumeError> {
-    let identity = |path: &str| {
+    let executable_id = |path: &str| {
         let file = std::fs::metadata(path).ok().filter(|file| file.mode() & 0o111 != 0)?;
         Some((file.dev(), file.ino()))
     };
-    if identity(program).is_some_and(|file| Some(file) == identity("/proc/self/exe")) {
+    let is_this_program =
+        executable_id(program).is_some_and(|id| Some(id) == executable_id("/proc/self/exe"));
+    if is_this_program {
         return Ok(());
     }
     run_as_kernel(program, &["volume", "fence-peer", "--help"]).map(drop)
@@ -179,6 +190,7 @@ fn check(service: &ServiceName) -> Result<(), VolumeError> {
     if std::fs::read_to_string(INCLUDE_FILE).ok().as_ref() != Some(&include) {
         record::write(Path::new(INCLUDE_FILE), include.as_bytes())?;
     }
+
     tool::run("drbdadm-84", ["dump", &drbd::resource_name(service)]).map(drop).map_err(|error| {
         VolumeError(format!(
             "no failover is possible unless /etc/drbd.conf is valid and includes {INCLUDE_FILE}: {error}"
@@ -188,14 +200,13 @@ fn check(service: &ServiceName) -> Result<(), VolumeError> {
 
 /// The path of this program, as the guard has started it. `drbdadm` passes it to a shell.
 fn program() -> Result<PathBuf, VolumeError> {
-    let path = std::env::args().next().filter(|path| {
-        path.starts_with('/') && path.chars().all(|c| c.is_ascii_alphanumeric() || "/._+-".contains(c))
-    });
-    path.map(PathBuf::from).ok_or_else(|| {
-        VolumeError::io("the path of muster")(io::Error::other(
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._+-".contains(c);
+    match std::env::args().next() {
+        Some(path) if path.starts_with('/') && path.chars().all(is_plain) => Ok(PathBuf::from(path)),
+        Some(_) | None => Err(VolumeError::io("the path of muster")(io::Error::other(
             "DRBD cannot run a program whose path has special characters; install it in /usr/bin",
-        ))
-    })
+        ))),
+    }
 }
 
 /// It has no section for the peer, so `drbdadm` cannot connect the resource.
@@ -211,6 +222,7 @@ fn configuration(resource: &Resource, disks: &[pool::Disks], program: &Path) -> 
             "    volume {index} {{ device minor {minor}; disk \"{data}\"; meta-disk \"{meta}\"; }}"
         );
     }
+
     let family = if resource.endpoint.address.is_ipv4() { "ipv4" } else { "ipv6" };
     format!(
         "resource \"{name}\" {{\n  disk {{ fencing resource-and-stonith; }}\n  \

@@ -56,20 +56,25 @@ pub struct Order {
 /// The result of one attempt: a value, or the reason to try again.
 type Attempt<T> = Result<Result<T, String>, VolumeError>;
 
+/// Repeats an attempt for up to [`WAIT_TIME`], and logs each new reason for the wait.
 fn repeat<T>(log: fn(&str), mut attempt: impl FnMut() -> Attempt<T>) -> Result<T, VolumeError> {
     let begin = clock::monotonic();
     let mut pause = FIRST_PAUSE;
-    let mut last = String::new();
+    let mut logged = String::new();
+
     loop {
-        match attempt()? {
+        let why = match attempt()? {
             Ok(value) => return Ok(value),
-            Err(why) if begin.elapsed() > WAIT_TIME => return Err(VolumeError(why)),
-            Err(why) if why != last => {
-                log(&format!("waiting: {why}"));
-                last = why;
-            }
-            Err(_) => {}
+            Err(why) => why,
+        };
+        if begin.elapsed() > WAIT_TIME {
+            return Err(VolumeError(why));
         }
+        if why != logged {
+            log(&format!("waiting: {why}"));
+            logged = why;
+        }
+
         std::thread::sleep(pause);
         pause = Backoff::new(FIRST_PAUSE, MONITOR_INTERVAL).after(pause);
     }
@@ -87,28 +92,55 @@ fn find_copy(service: &ServiceName) -> Attempt<(Record, Resource)> {
     }
 }
 
+/// Succeeds once the cluster has recorded a forced promotion (V5).
+fn check_promotion_recorded(service: &ServiceName) -> Attempt<()> {
+    Ok(match find_copy(service)? {
+        Ok((_, resource)) if may_mount(&resource.directive) => Ok(()),
+        Ok(_) => Err("the cluster has not recorded the promotion yet".to_owned()),
+        Err(why) => Err(why),
+    })
+}
+
 impl Order {
     pub(super) fn run(&self, log: fn(&str)) -> Result<(), VolumeError> {
-        let service = &self.volume.service;
-        if let Some(job) = &self.snapshot_for {
-            let intact = |(_, resource): (Record, Resource)| {
-                let is_restoring =
-                    self.volume_in(&resource).is_ok_and(|it| it.is_restoring || !it.is_formatted);
-                if is_restoring { Err("the volume is being restored".to_owned()) } else { Ok(resource) }
-            };
-            let resource = repeat(log, || Ok(find_copy(service)?.and_then(intact)))?;
-            let volume = self.volume_in(&resource)?;
-            let taken = snapshot::take_for_job(&resource, volume, job)?;
-            let options = format!("{},{}", self.options, taken.options);
-            return self.mount(&taken.device, volume, options.trim_start_matches(','), log, || Ok(()));
+        match &self.snapshot_for {
+            Some(job) => self.hold_snapshot(job, log),
+            None => self.hold_volume(log),
         }
+    }
+
+    fn hold_snapshot(&self, job: &ServiceName, log: fn(&str)) -> Result<(), VolumeError> {
+        let resource = repeat(log, || self.find_intact_copy())?;
+        let volume = self.volume_in(&resource)?;
+        let taken = snapshot::take_for_job(&resource, volume, job)?;
+
+        let options = format!("{},{}", self.options, taken.options);
+        self.mount(&taken.device, volume, options.trim_start_matches(','), log, || Ok(()))
+    }
+
+    /// This host's copy, once the volume has a complete file system.
+    fn find_intact_copy(&self) -> Attempt<Resource> {
+        let resource = match find_copy(&self.volume.service)? {
+            Ok((_, resource)) => resource,
+            Err(why) => return Ok(Err(why)),
+        };
+        if self.volume_in(&resource).is_ok_and(|volume| volume.is_restoring || !volume.is_formatted) {
+            return Ok(Err("the volume is being restored".to_owned()));
+        }
+        Ok(Ok(resource))
+    }
+
+    fn hold_volume(&self, log: fn(&str)) -> Result<(), VolumeError> {
+        // The handler asks for an exclusion only on behalf of a holder (V3), and a primary without one is demoted.
+        let service = &self.volume.service;
         presence::announce(service, Generation(self.generation))?;
         let (record, resource) = repeat(log, || self.promote(log))?;
+
+        // V5: an accepted loss must not cover the writes that follow it.
         if !may_mount(&resource.directive) {
-            let is_recorded = |(_, now): (Record, Resource)| may_mount(&now.directive).then_some(());
-            let why = || "the cluster has not recorded the promotion yet".to_owned();
-            repeat(log, || Ok(find_copy(service)?.and_then(|copy| is_recorded(copy).ok_or_else(why))))?;
+            repeat(log, || check_promotion_recorded(service))?;
         }
+
         let volume = self.volume_in(&resource)?;
         let device = drbd::device(volume.minor);
         record::forget_write_probe(volume.minor);
@@ -116,16 +148,18 @@ impl Order {
             self.format(&record, &device, volume, log)?;
         }
         if volume.is_restoring {
-            self.restore(&record, &snapshot::source(&resource, volume)?, &device, log)?;
+            let source = snapshot::source(&resource, volume)?;
+            self.restore(&record, &source, &device, log)?;
         }
         file_system::repair_on_request(&device, volume.file_system, &self.options, &log)?;
         file_system::check(&device, volume.file_system, &log)?;
+
         let monitor = Monitor { record, volume: volume.clone(), path: PathBuf::from(&self.path), log };
-        let start = || {
+        let start_threads = || {
             write_probe::start(monitor.record.clone(), volume.minor, &monitor.path)?;
             std::thread::Builder::new().name("monitor".to_owned()).spawn(|| monitor.run()).map(drop)
         };
-        self.mount(&device, volume, &self.options, log, start)
+        self.mount(&device, volume, &self.options, log, start_threads)
     }
 
     fn volume_in<'a>(&self, resource: &'a Resource) -> Result<&'a Volume, VolumeError> {
@@ -140,18 +174,24 @@ impl Order {
             Ok((_, resource)) => resource,
             Err(why) => return Ok(Err(why)),
         };
+
+        // The record is read again, because the copy may have been detached before the lock was taken.
         let _lock = record::lock(service)?;
         let Some(record) = Record::read(service)?.filter(|record| record.matches(&resource)) else {
             return Ok(Err("the copy is not attached".to_owned()));
         };
         handler::remove_host_name(service)?;
+
+        // Each decision observes DRBD anew, so the second one sees the result of the disconnection.
         let decide = || {
-            Ok(promotion::<Sound>(&resource.directive, &record.observe_now()?, Generation(self.generation)))
+            let seen = record.observe_now()?;
+            Ok(promotion::<Sound>(&resource.directive, &seen, Generation(self.generation)))
         };
         if decide()? == Promotion::Disconnect {
             log("disconnecting from the previous primary");
             drbd::disconnect(&record)?;
         }
+
         Ok(match decide()? {
             Promotion::Wait(why) => Err(why.to_owned()),
             Promotion::Disconnect => Err("the other copy is still primary".to_owned()),
@@ -171,6 +211,7 @@ impl Order {
         log: fn(&str),
     ) -> Result<(), VolumeError> {
         self.commit(record, Question::BeginFormat, log)?;
+
         // The thread gives the temporary mount a namespace of its own.
         let format = || {
             mount::enter_new_namespace().map_err(|errno| VolumeError::io("cannot mount")(errno.into()))?;
@@ -178,6 +219,7 @@ impl Order {
         };
         std::thread::scope(|scope| scope.spawn(format).join())
             .map_err(|_| VolumeError("formatting was interrupted".to_owned()))??;
+
         self.commit(record, Question::FinishFormat, log)
     }
 
@@ -191,9 +233,11 @@ impl Order {
     ) -> Result<(), VolumeError> {
         let devices = restore::Devices::open(source, device)?;
         self.commit(record, Question::BeginRestore, log)?;
+
         log(&format!("restoring volume {} from its snapshot", self.volume));
         let written = devices.copy(&log).map_err(VolumeError::io("cannot restore the volume"))?;
         log(&format!("the volume is restored; {} KiB differed from the snapshot", written >> 10));
+
         self.commit(record, Question::FinishRestore, log)
     }
 
@@ -224,6 +268,7 @@ impl Order {
     ) -> Result<(), VolumeError> {
         std::fs::create_dir_all(&self.path)
             .map_err(VolumeError::io(format!("cannot create {}", self.path)))?;
+
         let order = mount::Order {
             device: device.display().to_string(),
             path: self.path.clone(),
@@ -254,6 +299,7 @@ impl Monitor {
         let may_wait = || begin.elapsed() < REPORT_TIME;
         let is_stale =
             |answer| matches!(answer, Answer::Resource(resource) if !resource.directive.is_current);
+
         while may_wait() && !is_stale(agent::ask(&self.record, &question, may_wait)) {
             std::thread::sleep(REPORT_PAUSE);
         }
@@ -262,16 +308,19 @@ impl Monitor {
     fn run(self) {
         // The holder's other threads wait for the signals.
         let _inherited = SigSet::all().thread_block();
+
         let device = drbd::device(self.volume.minor);
         let kind = self.volume.file_system;
         let mut reported = None;
         let mut rounds_to_growth = 0_u32;
+
         loop {
             if self.record.observe_now().is_ok_and(|seen| seen.disk == Disk::Diskless) {
                 self.await_report();
                 (self.log)("error: the disk of this copy has failed or refuses writes; see the kernel's log");
                 std::process::exit(1);
             }
+
             rounds_to_growth = rounds_to_growth.saturating_sub(1);
             if rounds_to_growth == 0 && !file_system::fills_device(&device, &self.path, kind) {
                 match file_system::grow(&device, &self.path, kind) {
@@ -282,12 +331,15 @@ impl Monitor {
                     }
                 }
             }
+
             let usage = file_system::usage(&self.path).ok();
-            if usage != reported
-                && record::write_json(&record::path(&self.volume.minor, "usage"), &usage).is_ok()
-            {
-                reported = usage;
+            if usage != reported {
+                let file = record::path(&self.volume.minor, "usage");
+                if record::write_json(&file, &usage).is_ok() {
+                    reported = usage;
+                }
             }
+
             std::thread::sleep(MONITOR_INTERVAL);
         }
     }

@@ -39,10 +39,10 @@ impl Minor {
     /// Parses `cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----`.
     fn parse(line: &str) -> Self {
         let pair = |key| field(line, key).and_then(|value| value.split_once('/'));
-        let (Some(connection), Some(roles), Some(disks)) = (field(line, "cs:"), pair("ro:"), pair("ds:"))
-        else {
-            return Self::UNCONFIGURED;
-        };
+        let Some(connection) = field(line, "cs:") else { return Self::UNCONFIGURED };
+        let Some(roles) = pair("ro:") else { return Self::UNCONFIGURED };
+        let Some(disks) = pair("ds:") else { return Self::UNCONFIGURED };
+
         let is_verification = connection.starts_with("Verify");
         let is_copying = connection.contains("Sync") || connection.starts_with("WFBitMap");
         Self {

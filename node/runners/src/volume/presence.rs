@@ -64,7 +64,10 @@ fn holder_in(file: &File) -> io::Result<Option<Generation>> {
     let mut found = range(libc::F_WRLCK, 0, 0)?;
     fcntl(file, FcntlArg::F_GETLK(&mut found))?;
     let is_locked = libc::c_int::from(found.l_type) != libc::F_UNLCK;
-    Ok(u64::try_from(found.l_start).ok().filter(|_| is_locked).map(Generation))
+    if !is_locked {
+        return Ok(None);
+    }
+    Ok(u64::try_from(found.l_start).ok().map(Generation))
 }
 
 #[cfg(test)]

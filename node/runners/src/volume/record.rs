@@ -81,10 +81,19 @@ impl Record {
     pub fn all() -> io::Result<Vec<Self>> {
         let entries = match std::fs::read_dir(DIRECTORY) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?,
+            entries => entries?,
         };
-        let records = entries.iter().filter(|path| path.extension().is_some_and(|it| it == "json"));
-        records.filter_map(|path| read(path).transpose()).collect()
+        let files: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
+
+        let mut records = Vec::new();
+        for file in files {
+            let is_record = file.extension().is_some_and(|extension| extension == "json");
+            // The file may have been removed since it was listed.
+            if is_record && let Some(record) = read(&file)? {
+                records.push(record);
+            }
+        }
+        Ok(records)
     }
 
     pub(super) fn read(service: &ServiceName) -> Result<Option<Self>, VolumeError> {
@@ -123,7 +132,9 @@ impl Record {
     /// See [`Self::observe`].
     pub fn observe_for(&self, resource: &Resource, kernel: &Kernel) -> io::Result<Observation> {
         let mut seen = self.observe(kernel)?;
-        seen.peer_number.take_if(|_| self.connection != Connection::of(resource));
+        if self.connection != Connection::of(resource) {
+            seen.peer_number = None;
+        }
         Ok(seen)
     }
 
@@ -160,15 +171,17 @@ pub(super) fn path(subject: &impl std::fmt::Display, extension: &str) -> PathBuf
 /// Waits until no other program changes the resource. The lock lasts until the file is closed.
 pub(super) fn lock(service: &ServiceName) -> Result<File, VolumeError> {
     let file = path(service, "lock");
-    let locked =
-        open(&file, 0o600).and_then(|lock| Ok(flock(&lock, FlockOperation::LockExclusive).map(|()| lock)?));
-    locked.map_err(VolumeError::io(file.display()))
+    let failed = || VolumeError::io(file.display());
+    let lock = open(&file, 0o600).map_err(failed())?;
+    flock(&lock, FlockOperation::LockExclusive).map_err(io::Error::from).map_err(failed())?;
+    Ok(lock)
 }
 
 /// Like [`lock`], but does not wait.
 pub(super) fn try_lock(service: &ServiceName) -> Option<File> {
     let lock = File::open(path(service, "lock")).ok()?;
-    flock(&lock, FlockOperation::NonBlockingLockExclusive).ok().map(|()| lock)
+    flock(&lock, FlockOperation::NonBlockingLockExclusive).ok()?;
+    Some(lock)
 }
 
 fn create_directory() -> io::Result<()> {
@@ -198,12 +211,10 @@ pub(super) fn write_json(file: &Path, value: &impl Serialize) -> Result<(), Volu
 
 /// Replaces a file atomically.
 pub(super) fn write(file: &Path, bytes: &[u8]) -> Result<(), VolumeError> {
+    create_directory().map_err(VolumeError::io(file.display()))?;
     let temporary = atomic_file::with_suffix(file, ".new");
-    let written = create_directory().and_then(|()| {
-        atomic_file::replace(file, &temporary, bytes, Readers::All, Durability::None)
-            .map_err(|error| error.source)
-    });
-    written.map_err(VolumeError::io(file.display()))
+    atomic_file::replace(file, &temporary, bytes, Readers::All, Durability::None)
+        .map_err(|error| VolumeError::io(file.display())(error.source))
 }
 
 /// Removes a file, and returns whether it existed.

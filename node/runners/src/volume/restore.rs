@@ -39,10 +39,12 @@ impl Devices {
         let mut present = vec![0; CHUNK_BYTES];
         let mut written = 0;
         let mut logged_at = clock::monotonic();
+
         for start in (0..total).step_by(CHUNK_BYTES) {
             let length = usize::try_from(total - start).unwrap_or(usize::MAX).min(CHUNK_BYTES);
             self.snapshot.read_exact_at(&mut wanted[..length], start)?;
             self.volume.read_exact_at(&mut present[..length], start)?;
+
             let blocks = wanted[..length].chunks(BLOCK_BYTES).zip(present[..length].chunks(BLOCK_BYTES));
             for (offset, (wanted, present)) in (start..).step_by(BLOCK_BYTES).zip(blocks) {
                 if wanted != present {
@@ -50,12 +52,15 @@ impl Devices {
                     written += wanted.len() as u64;
                 }
             }
+
             if logged_at.elapsed() >= PROGRESS_INTERVAL {
                 log(&format!("restored {} of {} MiB", start >> 20, total >> 20));
                 logged_at = clock::monotonic();
             }
         }
-        self.volume.sync_all().map(|()| written)
+
+        self.volume.sync_all()?;
+        Ok(written)
     }
 }
 

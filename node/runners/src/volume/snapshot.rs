@@ -43,13 +43,14 @@ impl Mounted {
     /// Reads them from sysfs, which needs no privileges.
     #[must_use]
     pub fn read() -> Self {
-        let mounts =
-            ["ext4", "xfs"].iter().flat_map(|kind| std::fs::read_dir(format!("/sys/fs/{kind}"))).flatten();
-        let devices = mounts.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-        let names = devices
-            .filter(|device| device.starts_with("dm-"))
-            .filter_map(|device| std::fs::read_to_string(format!("/sys/block/{device}/dm/name")).ok());
-        Self(names.filter_map(|name| Part::of_device(name.trim_end())).filter(Part::is_snapshot).collect())
+        let mut snapshots = Vec::new();
+        for kind in ["ext4", "xfs"] {
+            // The directory has an entry for each device that is mounted with this type.
+            let Ok(mounts) = std::fs::read_dir(format!("/sys/fs/{kind}")) else { continue };
+            let devices = mounts.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+            snapshots.extend(devices.filter_map(|device| snapshot_on(&device)));
+        }
+        Self(snapshots)
     }
 
     /// Whether one of them belongs to this copy.
@@ -57,6 +58,15 @@ impl Mounted {
     pub fn has_one_of(&self, copy: &CopyName) -> bool {
         self.0.iter().any(|part| part.is_of(copy))
     }
+}
+
+/// The snapshot on the block device with this kernel name, if it has one.
+fn snapshot_on(device: &str) -> Option<Part> {
+    if !device.starts_with("dm-") {
+        return None;
+    }
+    let name = std::fs::read_to_string(format!("/sys/block/{device}/dm/name")).ok()?;
+    Part::of_device(name.trim_end()).filter(Part::is_snapshot)
 }
 
 /// Takes a new snapshot for a run of a job.
@@ -69,9 +79,12 @@ pub(super) fn take_for_job(
         getrandom::u32().map_err(|error| VolumeError(format!("cannot get a random number: {error}")))?;
     let part = Part::new(&resource.name, volume.minor, Kind::Job { job: job_id(job), run });
     prepare(volume.minor)?;
+
+    // The device is opened under the lock, because a snapshot that is not in use may be deleted.
     let _lock = store::lock()?;
     let device = take(&*store::at(&resource.pool), resource, &part)?;
     let in_use = File::open(&device).map_err(VolumeError::io(device.display()))?;
+
     let options = match volume.file_system {
         FileSystem::Ext4 => "ro",
         FileSystem::Xfs => "ro,nouuid",
@@ -81,9 +94,11 @@ pub(super) fn take_for_job(
 
 /// Returns the device of the operator's snapshot, for a restore.
 pub(super) fn source(resource: &Resource, volume: &Volume) -> Result<PathBuf, VolumeError> {
-    let elsewhere = || VolumeError("the volume has to be restored on the host of its snapshot".to_owned());
-    let snapshot =
-        Part::new(&resource.name, volume.minor, Kind::Snapshot(volume.snapshot.ok_or_else(elsewhere)?));
+    let Some(request) = volume.snapshot else {
+        return Err(VolumeError("the volume has to be restored on the host of its snapshot".to_owned()));
+    };
+    let snapshot = Part::new(&resource.name, volume.minor, Kind::Snapshot(request));
+
     let _lock = store::lock()?;
     store::at(&resource.pool).snapshot_state(&snapshot)?.device.ok_or_else(|| {
         let id = format!("{}/{}", resource.name.service, volume.name);
@@ -98,9 +113,13 @@ pub(super) fn remove_for_job(pool: &str, job: &ServiceName) -> Result<(), Volume
     let _lock = store::lock_within(CLEAN_UP_WAIT)?;
     let store = store::at(pool);
     let entries = store.list()?;
-    let mut own = store::parts(&entries)
-        .filter(|part| matches!(part.kind, Kind::Job { job: id, .. } if id == job_id(job)));
-    own.try_for_each(|part| delete_unused(&*store, &part))
+
+    for part in store::parts(&entries) {
+        if matches!(part.kind, Kind::Job { job: id, .. } if id == job_id(job)) {
+            delete_unused(&*store, &part)?;
+        }
+    }
+    Ok(())
 }
 
 /// A snapshot that is kept until the state no longer requests it.
@@ -130,30 +149,29 @@ pub(super) fn maintain(
     volume: &Volume,
 ) -> [Option<SnapshotReport>; 2] {
     let data = Part::new(&resource.name, volume.minor, Kind::Data);
-    let wanted = [(volume.snapshot, false), (resource.kept, true)].map(|(request, keeps_differences)| {
-        request.map(|request| Lasting {
-            part: data.sibling(Kind::Snapshot(request)),
-            request,
-            keeps_differences,
-        })
-    });
+    let part_for = |request| data.sibling(Kind::Snapshot(request));
+    let wanted = [
+        volume.snapshot.map(|request| Lasting { part: part_for(request), request, keeps_differences: false }),
+        resource.kept.map(|request| Lasting { part: part_for(request), request, keeps_differences: true }),
+    ];
+
     let entries = store.list().unwrap_or_default();
-    let of_volume =
-        store::parts(&entries).filter(|part| part.is_snapshot() && part.sibling(Kind::Data) == data);
-    for part in of_volume.filter(|part| wanted.iter().flatten().all(|wanted| wanted.part != *part)) {
-        // The next run tries again.
-        let _failed = store::lock().and_then(|_lock| delete_unused(store, &part));
+    for part in store::parts(&entries) {
+        let is_of_volume = part.is_snapshot() && part.sibling(Kind::Data) == data;
+        let is_wanted = wanted.iter().flatten().any(|snapshot| snapshot.part == part);
+        if is_of_volume && !is_wanted {
+            // The next run tries again.
+            let _failed = store::lock().and_then(|_lock| delete_unused(store, &part));
+        }
     }
-    wanted.map(|wanted| {
-        let wanted = wanted?;
-        let taken = if entries.contains_key(&wanted.part.to_string()) {
-            Ok(())
-        } else {
-            take_once(store, resource, &wanted)
-        };
-        let device = taken.and_then(|()| device_of(store, &wanted));
+
+    wanted.map(|snapshot| {
+        let snapshot = snapshot?;
+        let exists = entries.contains_key(&snapshot.part.to_string());
+        let taken = if exists { Ok(()) } else { take_once(store, resource, &snapshot) };
+        let device = taken.and_then(|()| device_of(store, &snapshot));
         let result = device.map(|path| path.display().to_string()).map_err(message);
-        Some(SnapshotReport { request: wanted.request, result })
+        Some(SnapshotReport { request: snapshot.request, result })
     })
 }
 
@@ -171,6 +189,7 @@ fn device_of(store: &dyn Store, snapshot: &Lasting) -> Result<PathBuf, VolumeErr
     if let Some(device) = store.snapshot_state(&snapshot.part)?.device {
         return Ok(device);
     }
+
     let lost = snapshot.failure("the snapshot has run out of space or was deactivated");
     record_failure(store, snapshot, &lost)?;
     delete_unused(store, &snapshot.part)?;
@@ -180,17 +199,22 @@ fn device_of(store: &dyn Store, snapshot: &Lasting) -> Result<PathBuf, VolumeErr
 /// Takes a snapshot. A later attempt would have other content than requested, so a failure is final.
 fn take_once(store: &dyn Store, resource: &Resource, snapshot: &Lasting) -> Result<(), VolumeError> {
     let note = store.note(&snapshot.noted())?;
-    if let Some(why) = note.as_deref().and_then(|note| note.strip_prefix(&format!("{} ", snapshot.request))) {
+    let prefix = format!("{} ", snapshot.request);
+    if let Some(why) = note.as_deref().and_then(|note| note.strip_prefix(&prefix)) {
         return Err(VolumeError(why.to_owned()));
     }
+
     let minors: Vec<u32> = resource.volumes.iter().map(|volume| volume.minor).collect();
     let prepared = if snapshot.keeps_differences && record::kernel()?.out_of_sync_bytes(&minors) == 0 {
         Err(snapshot.failure("the copies were resynchronised before the snapshot could be taken"))
     } else {
         prepare(snapshot.part.minor)
     };
+
+    // The note precedes the snapshot, so that an attempt that is interrupted is final too.
     let _lock = store::lock()?;
     record_failure(store, snapshot, &snapshot.failure("the snapshot was interrupted or deleted"))?;
+
     let Err(error) = prepared.and_then(|()| take(store, resource, &snapshot.part)) else { return Ok(()) };
     record_failure(store, snapshot, &error)?;
     Err(error)
@@ -211,10 +235,10 @@ fn prepare(minor: u32) -> Result<(), VolumeError> {
                    shows it as current";
         return Err(VolumeError(why.to_owned()));
     }
+
     // The last field starts with 's' while I/O is suspended, when a flush would block.
-    if line.contains(" ro:Primary/")
-        && line.split_whitespace().last().is_some_and(|flags| flags.starts_with('r'))
-    {
+    let is_running = line.split_whitespace().last().is_some_and(|flags| flags.starts_with('r'));
+    if line.contains(" ro:Primary/") && is_running {
         // Data that was synced is in the snapshot even if this fails.
         let _failed = tool::run("blockdev", ["--flushbufs", &format!("/dev/drbd{minor}")]);
     }
@@ -223,10 +247,12 @@ fn prepare(minor: u32) -> Result<(), VolumeError> {
 
 /// Takes a snapshot with enough space to overwrite the whole volume, or else with half of the pool's free space.
 fn take(store: &dyn Store, resource: &Resource, snapshot: &Part) -> Result<PathBuf, VolumeError> {
-    let size =
-        store.list()?.get(&snapshot.sibling(Kind::Data).to_string()).map_or(0, |extent| extent.reserved);
+    let origin = snapshot.sibling(Kind::Data).to_string();
+    let size = store.list()?.get(&origin).map_or(0, |extent| extent.reserved);
     let free = store.free_bytes()?;
-    let bytes = (size + size / TABLE_DIVISOR + SIZE_STEP).min(free / 2) / SIZE_STEP * SIZE_STEP;
+    let for_whole_volume = size + size / TABLE_DIVISOR + SIZE_STEP;
+    let bytes = for_whole_volume.min(free / 2) / SIZE_STEP * SIZE_STEP;
+
     if bytes < MIN_BYTES {
         return Err(VolumeError(format!(
             "the pool {} has {} MiB available, and a snapshot needs {} MiB; add space",

@@ -53,6 +53,7 @@ impl Staging {
     /// Checks that `bytes` more can be staged, and that the pool then has space for a new copy of the volumes.
     pub fn check_space(&self, bytes: u64) -> Result<(), VolumeError> {
         space::check(&self.path, bytes).map_err(VolumeError)?;
+
         let pool = &self.data.pool;
         let staged = if self.path.starts_with(pool) { bytes } else { 0 };
         let needed = self.data.volumes.iter().map(|(_, size)| *size).fold(staged, u64::saturating_add);
@@ -60,6 +61,7 @@ impl Staging {
         if needed <= free {
             return Ok(());
         }
+
         let needed = needed.div_ceil(MIB);
         let free = free / MIB;
         Err(VolumeError(format!(
@@ -76,12 +78,14 @@ impl Staging {
                     "the backup has no volume {name}; choose a time at which the service had it"
                 )));
             }
+
             let mut bytes = import::disk_usage(&path)?;
             // restic writes sparse files in full. The metadata of a file system takes less than half of its volume.
             if bytes > size / 2 {
                 make_sparse(&path).map_err(VolumeError::io(path.display()))?;
                 bytes = import::disk_usage(&path)?;
             }
+
             if bytes > *size {
                 let needed = bytes.div_ceil(MIB);
                 let size = size / MIB;
@@ -96,10 +100,12 @@ impl Staging {
     /// Makes the files durable, and then records the time of their backup.
     pub fn complete(&self, time: Timestamp) -> Result<(), VolumeError> {
         let flush = || disk::write_out(File::open(&self.path)?);
-        let recorded = flush().and_then(|()| fs::write(self.path.join(COMPLETE), time.0.to_string()));
-        recorded
-            .and_then(|()| flush())
-            .map_err(VolumeError::io(format_args!("cannot write {}", self.path.display())))
+        let record = || {
+            flush()?;
+            fs::write(self.path.join(COMPLETE), time.0.to_string())?;
+            flush()
+        };
+        record().map_err(VolumeError::io(format_args!("cannot write {}", self.path.display())))
     }
 
     /// The time that [`Self::complete`] has recorded.
@@ -114,27 +120,30 @@ fn make_sparse(directory: &Path) -> io::Result<()> {
     let mut block = vec![0; HOLE_BYTES];
     let zeros = vec![0; HOLE_BYTES];
     let unit = u64::try_from(HOLE_BYTES).unwrap_or(u64::MAX);
+    let punch_hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+
     while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(directory)? {
             let path = entry?.path();
             let found = path.symlink_metadata()?;
             if found.is_dir() {
                 pending.push(path);
-            } else if found.is_file() && found.len() >= unit && found.mode() & 0o111 == 0 {
-                let file = File::options().read(true).write(true).open(path)?;
-                for offset in (0..=found.len() - unit).step_by(HOLE_BYTES) {
-                    file.read_exact_at(&mut block, offset)?;
-                    if block == zeros {
-                        rustix::fs::fallocate(
-                            &file,
-                            FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
-                            offset,
-                            unit,
-                        )?;
-                    }
-                }
-                file.set_modified(found.modified()?)?;
+                continue;
             }
+            let is_program = found.mode() & 0o111 != 0;
+            if !found.is_file() || found.len() < unit || is_program {
+                continue;
+            }
+
+            let file = File::options().read(true).write(true).open(path)?;
+            for offset in (0..=found.len() - unit).step_by(HOLE_BYTES) {
+                file.read_exact_at(&mut block, offset)?;
+                if block == zeros {
+                    rustix::fs::fallocate(&file, punch_hole, offset, unit)?;
+                }
+            }
+            // A new hole changes the time of the file.
+            file.set_modified(found.modified()?)?;
         }
     }
     Ok(())
@@ -163,6 +172,7 @@ pub(super) fn discard(pool: &str, names: &[String]) -> Result<(), VolumeError> {
     if found.is_empty() {
         return Ok(());
     }
+
     let (sender, receiver) = mpsc::sync_channel(1);
     let work = move || sender.send(found.iter().try_for_each(|name| delete(&root.join(name))));
     std::thread::Builder::new().spawn(work).map_err(VolumeError::io("cannot start a thread"))?;

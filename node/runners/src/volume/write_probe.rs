@@ -86,9 +86,10 @@ fn run(record: &Record, minor: u32, root: &Path, mounted: Condition) {
     if mounted.is_read_only {
         return publish(WriteProbe { result: Some(Written::Done), ..WriteProbe::default() });
     }
+
     let mut probe = WriteProbe::default();
-    let mut latest = None;
-    let mut tested = None;
+    let mut previous_result = None;
+    let mut tested_condition = None;
     let mut due = clock::monotonic();
     for round in 0..u64::MAX {
         // XFS refuses even these queries after a shutdown.
@@ -97,18 +98,22 @@ fn run(record: &Record, minor: u32, root: &Path, mounted: Condition) {
             // The holder has unmounted the volume.
             return;
         }
-        let is_due = condition != tested || clock::monotonic() >= due;
+
+        let is_due = condition != tested_condition || clock::monotonic() >= due;
         if is_due && record.observe_now().is_ok_and(|seen| !seen.is_suspended) {
             publish(WriteProbe { pending: Some(round), ..probe });
             let result = classify(write(root), condition.is_none_or(|now| now.has_inodes));
-            if result == Some(Written::Done) || result == latest {
+
+            // A failure is published only when it has been repeated.
+            if result == Some(Written::Done) || result == previous_result {
                 probe.result = result;
             }
             probe.has_few_inodes = condition.is_some_and(|now| now.has_few_inodes);
             publish(probe);
+
             let pause = if result == Some(Written::Done) { probes::INTERVAL } else { RETRY_PAUSE };
-            latest = result;
-            tested = condition;
+            previous_result = result;
+            tested_condition = condition;
             due = clock::monotonic() + pause;
         }
         std::thread::sleep(TICK);

@@ -194,10 +194,9 @@ impl Store for Directory {
     }
 
     fn refresh(&self, data: &Part) -> Result<(), VolumeError> {
-        let (Some(origin), Ok(file)) = (mapper::find(&data.to_string()), std::fs::metadata(self.path(data)))
-        else {
-            return Ok(());
-        };
+        let Some(origin) = mapper::find(&data.to_string()) else { return Ok(()) };
+        let Ok(file) = std::fs::metadata(self.path(data)) else { return Ok(()) };
+
         if loop_device::sectors(&origin).is_ok_and(|sectors| sectors < file.len() / 512) {
             self.open(data)?;
         }

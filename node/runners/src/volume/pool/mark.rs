@@ -16,7 +16,11 @@ use crate::volume::record::Record;
 
 /// Whether the mark of a copy is below the recorded one. A missing mark is zero.
 pub(in crate::volume) fn is_below(resource: &Resource) -> Result<bool, VolumeError> {
-    let Some(first) = resource.volumes.first().filter(|_| resource.mark > 0) else { return Ok(false) };
+    if resource.mark == 0 {
+        return Ok(false);
+    }
+    let Some(first) = resource.volumes.first() else { return Ok(false) };
+
     let store = store::at(&resource.pool);
     let part = Part::new(&resource.name, first.minor, Kind::Mark);
     Ok(!store.list()?.contains_key(&part.to_string()) || read(&store.activate(&part)?)? < resource.mark)

@@ -217,12 +217,14 @@ async fn begin(
         Err(error) if error.is_not_found() => return Err(HoldError::NoImage(error)),
         known => known?,
     };
+
     volumes::provide(&engine, &mut order, &image).await?;
     let membership = group::join(&engine, &mut order).await?;
     let launcher =
         Launcher::prepare(&mut order, &image).await.map_err(failed("prepare its secret variables"))?;
     let files = SecretFiles::write(&order.name, &order.secrets).map_err(failed("write its secrets"))?;
     files.put_into(&mut order.container);
+
     let host = &mut order.container["HostConfig"];
     if engine.kind == Kind::Docker {
         // A Docker that is restarted with live-restore kills the containers that it is to remove.
@@ -233,6 +235,7 @@ async fn begin(
     {
         host["NetworkMode"] = json!(format!("container:{id}"));
     }
+
     let begun = loop {
         let mut container = order.container.clone();
         let (place, path) = place(&order, &image, namespace)?;
@@ -241,7 +244,7 @@ async fn begin(
         }
         let preparation = path.map(|path| {
             namespace::put_into(&path, &mut container, engine.kind);
-            let dns = order.dns.clone().filter(|_| !resolver::is_name_server(&image));
+            let dns = if resolver::is_name_server(&image) { None } else { order.dns.clone() };
             Preparation {
                 namespace: path,
                 is_nested: matches!(place, Place::Nested),
@@ -260,6 +263,7 @@ async fn begin(
             begun => break begun?,
         }
     };
+
     // The container has mounted the files, so they can be removed from the host.
     drop(files);
     Ok((begun, membership))

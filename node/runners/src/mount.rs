@@ -101,18 +101,22 @@ pub(crate) fn hold(
         let reason = errno.map(|errno| format!(": {}", errno.desc())).unwrap_or_default();
         MountError { cause, message: cause.describe(&order.device, &order.path, &order.kind) + &reason }
     })?;
+
     // Up to here, the exit of this process undoes everything, because nothing has been written.
     let root = File::open(&order.path);
     let no_shutdown = |part: &str, error: &io::Error| MountError {
         cause: Obstacle::Refused,
         message: format!("{} could not be shut down in time: {part} can't be opened: {error}", order.device),
     };
-    if let (true, Err(error)) = (order.shared, &root) {
+    if order.shared
+        && let Err(error) = &root
+    {
         return Err(no_shutdown("its root", error));
     }
     let shared_device = order.shared.then(|| File::open(&order.device)).transpose();
     let shared_device = shared_device.map_err(|error| no_shutdown("the device", &error))?;
     let held = Held { root: Arc::new(Mutex::new(root.ok())) };
+
     // Ignore other signals, which operators may send to all tasks of a service.
     let blocked = SigSet::all().thread_block();
     if blocked.and_then(|()| held.release_on_signal(shared_device)).is_err() {
@@ -120,12 +124,15 @@ pub(crate) fn hold(
         return Ok(());
     }
     when_mounted().map_err(|error| MountError { cause: Obstacle::Refused, message: error.to_string() })?;
+
     disk::stay_in_memory();
     // Locked pages are resident only after their first use, so run the shutdown code once, on a file where it has no effect.
     let _no_file_system = File::open("/dev/null").and_then(disk::shut_down);
+
     log(&format!("{} is mounted at {}", order.device, order.path));
     notify::ready();
     let _signal = SigSet::from_iter([Signal::SIGTERM]).wait();
+
     held.close();
     match umount(order.path.as_str()) {
         Ok(()) => log(&format!("{} is unmounted", order.device)),

@@ -123,9 +123,12 @@ fn task_of(command: i32, limit: usize) -> Vec<String> {
     let status = fs::read(format!("/proc/{command}/status")).unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
     let Some(reaper) = status.lines().find_map(|line| line.strip_prefix("PPid:")) else { return Vec::new() };
+
     let mut processes = children(reaper.trim());
     let mut next = 0;
-    while let Some(parent) = processes.get(next).filter(|_| processes.len() < limit) {
+    while processes.len() < limit
+        && let Some(parent) = processes.get(next)
+    {
         processes.extend(children(parent));
         next += 1;
     }

@@ -330,7 +330,7 @@ impl Life {
     fn find_main(&mut self, deadline: Option<Instant>) -> Result<(), Halt> {
         let Some(path) = self.work.pid_file.clone() else {
             let only = <[Pid; 1]>::try_from(within::children()).ok().map(|[only]| only);
-            self.main = only.filter(|_| self.work.guess_main_pid);
+            self.main = if self.work.guess_main_pid { only } else { None };
             return Ok(());
         };
         loop {
@@ -352,12 +352,15 @@ impl Life {
     /// Fails with [`Halt::Failed`] if the reload does; the unit keeps running.
     fn reload(&mut self) -> Result<(), Halt> {
         let signal = self.work.reload_signal.as_deref().and_then(signal_of);
-        if let (Some(signal), Some(main)) = (signal, self.main) {
+        if let Some(signal) = signal
+            && let Some(main) = self.main
+        {
             // It may have just exited.
             let _ended = kill(main, signal);
             // With Type=notify-reload the program sends READY=1 again when it has reloaded.
             return self.until_ready(after(self.work.start_timeout));
         }
+
         if self.work.reload.is_empty() {
             return Err(Halt::Failed(
                 "the unit had no ExecReload when it started: restart the service".to_owned(),
@@ -370,6 +373,7 @@ impl Life {
                 halt => halt,
             })?;
         }
+
         match self.end.filter(|how| !(self.work.remain_after_exit && self.is_clean(*how))) {
             Some(how) => Err(Halt::Failed(format!("the main process {}", describe_exit(how)))),
             None => Ok(()),

@@ -27,7 +27,9 @@ pub(super) fn keep_addresses() {
     let bridges = getifaddrs().into_iter().flatten().filter(|it| it.interface_name.starts_with(NAME_PREFIX));
     for bridge in bridges.filter(|it| !has_fixed_address(&it.interface_name)) {
         let Some(link) = bridge.address.as_ref().and_then(|address| address.as_link_addr()) else { continue };
-        if let (Ok(index), Some(address)) = (u32::try_from(link.ifindex()), link.addr()) {
+        if let Ok(index) = u32::try_from(link.ifindex())
+            && let Some(address) = link.addr()
+        {
             // Podman removes a bridge with its last container, and the next start tries again.
             let _may_be_gone = set_mac_address(index, &address);
         }

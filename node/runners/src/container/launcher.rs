@@ -66,7 +66,10 @@ pub fn run(command: &[String]) -> u8 {
 
 /// The words that run a command in the container of this order, with all its variables.
 pub(super) fn command(order: &Order, words: &[String]) -> Vec<String> {
-    let prefix = PREFIX.iter().filter(|_| !order.secret_env.is_empty()).map(|word| (*word).to_owned());
+    if order.secret_env.is_empty() {
+        return words.to_vec();
+    }
+    let prefix = PREFIX.iter().map(|word| (*word).to_owned());
     prefix.chain(words.iter().cloned()).collect()
 }
 
@@ -107,7 +110,9 @@ impl Launcher {
         if let Some(binds) = container["HostConfig"]["Binds"].as_array_mut() {
             binds.extend(self.binds.iter().map(|bind| json!(bind)));
         }
-        if let Some(env) = container["Env"].as_array_mut().filter(|_| self.has_preload) {
+        if let Some(env) = container["Env"].as_array_mut()
+            && self.has_preload
+        {
             env.retain(|entry| entry.as_str().and_then(preloaded).is_none());
             env.push(json!(format!("{PRELOAD}=")));
         }

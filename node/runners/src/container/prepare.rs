@@ -105,12 +105,14 @@ impl Preparation {
         let mounts = File::open(format!("/proc/{pid}/ns/mnt"))?;
         let network = File::open(format!("/proc/{pid}/ns/net"))?;
         let own_pid = main_process::numbers(&pid.to_string())?.pop();
-        let (Found::Here(_), Some(own_pid)) = (MainProcess::find(pid, self.is_nested)?, own_pid) else {
+        let Found::Here(_) = MainProcess::find(pid, self.is_nested)? else {
             // The runner removes a container that is outside its task.
             return Ok(None);
         };
+        let Some(own_pid) = own_pid else { return Ok(None) };
+
         let has_host_network = network.metadata()?.ino() == fs::metadata("/proc/self/ns/net")?.ino();
-        let dns = self.dns.filter(|_| !has_host_network);
+        let dns = if has_host_network { None } else { self.dns };
         if !self.links.is_empty() && !has_host_network {
             setns(&network, CloneFlags::CLONE_NEWNET)?;
             report(links::open(self.links, &host));
@@ -118,11 +120,13 @@ impl Preparation {
         if self.is_nested && dns.is_none() {
             return Ok(None);
         }
+
         let own_mounts = File::open("/proc/self/ns/mnt")?;
         enter(&mounts)?;
         if !self.is_nested {
             report(link_streams(own_pid));
         }
+
         let Some(dns) = dns else { return Ok(None) };
         setns(network, CloneFlags::CLONE_NEWNET)?;
         let resolver = replace_name_servers(dns, host)?;

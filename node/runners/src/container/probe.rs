@@ -223,6 +223,7 @@ async fn connect(
         Found::Gone | Found::Elsewhere => Err(io::Error::other("the test container has exited")),
     };
     require_running()?;
+
     let network = Network::of(pid)?;
     let port = known["NetworkSettings"]["Ports"][format!("{PORT}/tcp")][0]["HostPort"].as_str();
     let inbound = async {
@@ -235,12 +236,15 @@ async fn connect(
         }
     };
     let outbound = async {
-        match request.address.filter(|_| !request.host_ports.is_empty()) {
-            Some(address) => network.blocked_ports(address, &request.host_ports, limit).await,
-            None => Ok(BTreeSet::new()),
+        match request.address {
+            Some(address) if !request.host_ports.is_empty() => {
+                network.blocked_ports(address, &request.host_ports, limit).await
+            }
+            Some(_) | None => Ok(BTreeSet::new()),
         }
     };
     let (error, blocked_ports) = tokio::try_join!(inbound, outbound)?;
+
     // An engine that is being stopped takes the network away.
     require_running()?;
     Ok(Findings { failure: error.map(|error| (Step::Connect, error)), blocked_ports })

@@ -30,7 +30,9 @@ pub(super) fn leader_of(command: &Value) -> Option<i32> {
 pub(super) fn id_outside_task(pid: i32) -> Option<i32> {
     let depth = own_depth().ok()?;
     let entry = Entry::read(&pid.to_string())?;
-    entry.pids.last().copied().filter(|_| entry.open(depth).is_none())
+    let own_id = *entry.pids.last()?;
+    let is_outside = entry.open(depth).is_none();
+    is_outside.then_some(own_id)
 }
 
 /// The number of levels between the host's PID namespace and that of this process.

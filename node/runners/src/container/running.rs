@@ -68,6 +68,7 @@ impl StartedContainer {
         if is_job {
             notify::ready();
         }
+
         let has_lost_network = self.watch(signals, holder).await?;
         let Self { engine, id, description, output, status, place } = self;
         let last_lines = output.finish(STATUS_TIME).await;
@@ -86,16 +87,22 @@ impl StartedContainer {
         if has_lost_network {
             return Err(HoldError::NetworkLost);
         }
+
         let advice = match place {
             Place::Task => Some(HoldError::NotPid1),
             Place::TaskOnOldKernel => Some(HoldError::NoNestedNamespace),
             Place::Nested | Place::Engine(_) => None,
         };
-        match advice.filter(|_| status != 0 && init_system::demands_pid_1(&last_lines)) {
-            Some(advice) if is_job => eprintln!("muster: {advice}"),
-            Some(advice) => return Err(advice),
-            None => {}
+        if let Some(advice) = advice
+            && status != 0
+            && init_system::demands_pid_1(&last_lines)
+        {
+            if !is_job {
+                return Err(advice);
+            }
+            eprintln!("muster: {advice}");
         }
+
         if !is_job && (NO_ENGINE..=NOT_PREPARED).contains(&status) {
             // The agent would take it for a failure to start, and the container's output for the reason.
             eprintln!("muster: the container exited with status {status}, which is reported as {UNKNOWN}");
@@ -187,7 +194,9 @@ impl StartedContainer {
                     stop.clone()
                 }
             };
-            if let (Some(process), Ok(signal)) = (process, &signal) {
+            if let Some(process) = process
+                && let Ok(signal) = &signal
+            {
                 process.signal(*signal)?;
             } else {
                 let name = signal.map_or_else(|name| name, |signal| signal.as_str().to_owned());

@@ -58,11 +58,9 @@ impl SecretFiles {
 
     /// Adds the mounts of the files to the container's description.
     pub fn put_into(&self, container: &mut Value) {
-        let (Some(directory), Some(binds)) =
-            (&self.directory, container["HostConfig"]["Binds"].as_array_mut())
-        else {
-            return;
-        };
+        let Some(binds) = container["HostConfig"]["Binds"].as_array_mut() else { return };
+        let Some(directory) = &self.directory else { return };
+
         let bind = |name: &String| {
             let inside = if name == launcher::FILE {
                 launcher::FILE_INSIDE.to_owned()

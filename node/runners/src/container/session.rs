@@ -125,12 +125,16 @@ impl<'a> Session<'a> {
         let engine = Engine::find(order.engine.into()).await?;
         let token = getrandom::u64().map_err(|error| io::Error::other(error.to_string()));
         let marker = format!("{MARKER}={:016x}", token.map_err(failed("generate an ID"))?);
+
         let mut env = vec![marker.clone()];
-        env.extend(std::env::var("TERM").ok().filter(|_| has_terminal).map(|name| format!("TERM={name}")));
+        if has_terminal && let Ok(name) = std::env::var("TERM") {
+            env.push(format!("TERM={name}"));
+        }
         if engine.kind == Kind::Docker {
             // A name without a value removes the variable.
             env.push(runtime::VARIABLE.to_owned());
         }
+
         let mut description = json!({
             "Cmd": launcher::command(order, command), "Env": env, "Tty": has_terminal, "DetachKeys": DETACH_KEYS,
             "AttachStdin": true, "AttachStdout": true, "AttachStderr": true,
@@ -138,6 +142,7 @@ impl<'a> Session<'a> {
         if let Some((rows, columns)) = terminal::size() {
             description["ConsoleSize"] = json!([rows, columns]);
         }
+
         let id = create(&engine, &order.name, &description).await?;
         Ok(Self {
             order,
@@ -210,7 +215,9 @@ impl<'a> Session<'a> {
         let polling = async {
             loop {
                 let known = inspect(&self.engine, &self.id).await?;
-                if let Some(status) = known["ExitCode"].as_i64().filter(|_| known["Running"] == false) {
+                if let Some(status) = known["ExitCode"].as_i64()
+                    && known["Running"] == false
+                {
                     return Ok(Some(u8::try_from(status).map_or(FAILED, i32::from)));
                 }
                 task_clock::sleep(POLL_INTERVAL).await;

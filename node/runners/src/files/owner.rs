@@ -30,7 +30,8 @@ pub(super) fn of_file(file: &File, account: &Account, is_container: bool) -> Res
         Some(owner) => owner.split_once(':').map_or((Some(owner), None), |(u, g)| (Some(u), Some(g))),
         None => (account.user.as_deref(), account.group.as_deref()),
     };
-    let id = |name: &str| name.parse::<u32>().ok().filter(|_| is_container);
+
+    let id = |name: &str| if is_container { name.parse::<u32>().ok() } else { None };
     let find_user = |name: &str| {
         id(name)
             .map_or_else(|| HostUser::find(name), HostUser::with_id)
@@ -40,6 +41,7 @@ pub(super) fn of_file(file: &File, account: &Account, is_container: bool) -> Res
         Some(number) => Ok(Gid::from_raw(number)),
         None => account::find_group(name).map_err(|errno| failed("group", name, errno)),
     };
+
     let user = user.map(find_user).transpose()?;
     let group = group.map(find_group).transpose()?;
     Ok(Owner { user: user.as_ref().map(|user| user.uid), group: group.or(user.map(|user| user.gid)) })

@@ -39,8 +39,11 @@ pub(super) async fn run(
         if loaded.socket != socket {
             loaded = Loaded { socket, maps: BTreeMap::new() };
         }
+
         let failure = loaded.apply(&steering).await.err().map(|error| error.to_string());
-        if let Some(failure) = failure.as_ref().filter(|_| failure != previous) {
+        if failure != previous
+            && let Some(failure) = &failure
+        {
             log(format_args!("cannot update the direct paths to instances: {failure}"));
         }
         previous = failure;

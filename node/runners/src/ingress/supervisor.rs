@@ -126,10 +126,14 @@ impl Supervisor {
         if started < self.next_load {
             return;
         }
+
         let failure = self.load(wanted.clone()).await.err();
-        if let Some(failure) = failure.as_ref().filter(|_| failure != self.failure) {
+        if failure != self.failure
+            && let Some(failure) = &failure
+        {
             log(format_args!("the ingress {failure}"));
         }
+
         let previous = self
             .accepted
             .as_ref()
@@ -138,6 +142,7 @@ impl Supervisor {
             self.load(previous).await.ok();
         }
         self.sockets.keep_only(self.current.as_ref().and(self.accepted.as_ref()).map(|it| &it.configuration));
+
         let pause = if failure.is_some() { TICK } else { reload_pause(self.retiring.len()) };
         let now = clock::monotonic();
         self.failure = failure;
@@ -257,7 +262,11 @@ impl Supervisor {
     fn publish(&self, responses: Option<BTreeMap<String, [u64; 5]>>) {
         // One missed response is usual on an overloaded host.
         let is_up = self.current.is_some() && self.silence.is_none_or(|(_, attempts)| attempts < 2);
-        let loaded = self.accepted.as_ref().filter(|_| is_up).map(|it| &it.configuration);
+        let loaded = match &self.accepted {
+            Some(accepted) if is_up => Some(&accepted.configuration),
+            Some(_) | None => None,
+        };
+
         let crashes =
             || "keeps losing its HAProxy process; see logs/ingress.log in the data directory".to_owned();
         self.report.send_modify(|report| {

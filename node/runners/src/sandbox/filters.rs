@@ -191,8 +191,14 @@ fn restrictions(sandbox: &SandboxSpec) -> Result<Vec<BpfProgram>, BackendError> 
     if sandbox.restrict_suid_sgid {
         denials.set_id_bits()?;
     }
-    for policy in REALTIME_POLICIES.into_iter().filter(|_| sandbox.restrict_realtime) {
-        denials.add(libc::EPERM, "sched_setscheduler", [(1, SeccompCmpOp::MaskedEq(POLICY_MASK), policy)])?;
+    if sandbox.restrict_realtime {
+        for policy in REALTIME_POLICIES {
+            denials.add(
+                libc::EPERM,
+                "sched_setscheduler",
+                [(1, SeccompCmpOp::MaskedEq(POLICY_MASK), policy)],
+            )?;
+        }
     }
     if sandbox.lock_personality {
         // 0 is the default, and -1 only queries.

@@ -53,7 +53,9 @@ impl Groups {
         for line in text.lines().filter(|line| !line.trim_start().starts_with('#')) {
             if line.starts_with('@') {
                 groups.push((line.trim_end().to_owned(), Vec::new()));
-            } else if let Some((_, members)) = groups.last_mut().filter(|_| line.starts_with([' ', '\t'])) {
+            } else if line.starts_with([' ', '\t'])
+                && let Some((_, members)) = groups.last_mut()
+            {
                 members.extend(line.split_whitespace().map(str::to_owned));
             }
         }

@@ -61,7 +61,12 @@ impl Rules {
     }
 
     fn implied(&mut self, is_set: bool, paths: &[&str], effect: &Effect) {
-        paths.iter().filter(|_| is_set).for_each(|path| self.add(path, effect.clone(), true));
+        if !is_set {
+            return;
+        }
+        for path in paths {
+            self.add(path, effect.clone(), true);
+        }
     }
 
     fn declared(&mut self, paths: &[String], effect: &Effect) {

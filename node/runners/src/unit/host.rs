@@ -31,14 +31,15 @@ pub(super) fn check_mounts(work: &RunPlan) -> Result<(), String> {
 /// Records in the unit's journal that Muster has started or stopped it. `systemctl status` and `journalctl -u` show the
 /// entry, because it comes from root and names the unit as its object.
 pub(super) fn notice(unit: &str, event: &str) {
-    let (Ok(service), Ok(index)) = (std::env::var("MUSTER_SERVICE"), std::env::var("MUSTER_INSTANCE")) else {
-        return;
-    };
+    let Ok(service) = std::env::var("MUSTER_SERVICE") else { return };
+    let Ok(index) = std::env::var("MUSTER_INSTANCE") else { return };
+
     let unit = unit.replace('\n', " ");
     let entry = format!(
         "OBJECT_SYSTEMD_UNIT={unit}\nSYSLOG_IDENTIFIER=muster\nPRIORITY={PRIORITY}\nMESSAGE=Muster {event} {unit} as \
          {service}/{index}. Do not start it with systemctl; see 'musterctl service show {service}'.\n"
     );
+
     // A host may have no journal, and a stalled one must not delay the unit.
     let _lost = UnixDatagram::unbound().and_then(|socket| {
         socket.set_nonblocking(true)?;

@@ -85,7 +85,10 @@ impl ClientList {
     pub(super) fn read(path: &Path) -> Option<Self> {
         let written = path.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
         let age = Duration::from_millis(clock::wall_now().0).saturating_sub(written);
-        Self::from_bytes(fs::read(path).ok()?).filter(|_| age <= MAX_AGE)
+        if age > MAX_AGE {
+            return None;
+        }
+        Self::from_bytes(fs::read(path).ok()?)
     }
 
     pub(super) fn connections(&self) -> impl Iterator<Item = Connection> {

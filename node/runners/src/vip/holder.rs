@@ -256,11 +256,13 @@ impl<'a> Holder<'a> {
         if self.probes_lost >= PROBES_LOST_MAX && !self.may_be_blackout(self.silent_since, now) {
             return Err(HoldError::NoGateway { gateway, interface: self.link.interface.name.clone() });
         }
+
         if self.probes_lost > 0 || now - self.probed >= PROBE_EVERY {
             if self.probes_lost == 0 {
                 self.silent_since = now;
             }
-            (self.probed, self.probes_lost) = (now, self.probes_lost + 1);
+            self.probed = now;
+            self.probes_lost += 1;
             self.link.send(&frame::request(gateway, self.link.interface.mac, self.vip.address))?;
         }
         Ok(())

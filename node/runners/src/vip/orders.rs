@@ -38,12 +38,17 @@ impl Orders {
 
     /// The socket, while further orders can come.
     pub fn socket(&self) -> Option<BorrowedFd<'_>> {
-        self.socket.as_ref().filter(|_| !self.has_ended.get()).map(AsFd::as_fd)
+        if self.has_ended.get() {
+            return None;
+        }
+        self.socket.as_ref().map(AsFd::as_fd)
     }
 
     /// Whether [`Self::take`] would return an order.
     pub fn is_pending(&self) -> bool {
-        if let (None, Some(socket)) = (self.next.get(), self.socket()) {
+        if self.next.get().is_none()
+            && let Some(socket) = self.socket()
+        {
             match withdrawal::receive(socket) {
                 Ok(Some(order)) => self.next.set(Some(order)),
                 Err(Errno::EAGAIN | Errno::EINTR | Errno::EPROTO) => {}

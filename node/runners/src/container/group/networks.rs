@@ -71,10 +71,14 @@ fn describe(networks: &[(&Network, Vec<Option<Ipv4Addr>>)], container: &mut Valu
             settings: settings(own, *address, network.external),
         });
         for (member, address) in members() {
-            let Some(address) = address.filter(|_| listed.insert(&member.names)) else { continue };
-            hosts.extend(member.names.iter().map(|name| json!(format!("{name}:{address}"))));
+            let Some(address) = address else { continue };
+            let is_new = listed.insert(&member.names);
+            if is_new {
+                hosts.extend(member.names.iter().map(|name| json!(format!("{name}:{address}"))));
+            }
         }
     }
+
     let mut endpoints = endpoints.into_iter();
     if let Some(Endpoint { network, settings }) = endpoints.next() {
         container["NetworkingConfig"]["EndpointsConfig"][&network] = settings;

@@ -26,6 +26,7 @@ pub(super) async fn prepare(layout: &Layout, settings: &Settings) -> Result<(), 
     let refuse = |reason: String| Error::Failed(format!("cannot adopt {}: {reason}", data.display()));
     let version = tools::check_version(layout).await?;
     let debian = find_debian_cluster(Path::new(DEBIAN_CLUSTERS), version, data);
+
     check_autostart(data)?;
     if let Some(reason) = patroni_autostart(data, Path::new(SYSTEMD_UNITS)) {
         return Err(refuse(reason));
@@ -37,10 +38,12 @@ pub(super) async fn prepare(layout: &Layout, settings: &Settings) -> Result<(), 
     }
     wal_directory::check(layout)?;
     tablespaces::check_present(layout, version)?;
+
     // A backup has the configuration that Muster has used, and no rows of unlogged tables.
     if parked::is_restored(data) {
         return Ok(());
     }
+
     let own = data.join("postgresql.conf");
     let elsewhere = debian.map(|cluster| cluster.join("postgresql.conf")).or_else(|| last_config_file(data));
     let source = elsewhere.as_ref().unwrap_or(&own);
@@ -54,8 +57,11 @@ pub(super) async fn prepare(layout: &Layout, settings: &Settings) -> Result<(), 
             "it archives its WAL; add archive_command and restore_command, or set the parameter archive_mode = \"off\"".to_owned(),
         ));
     }
+
     let backup = data.join("postgresql.conf.before-muster");
-    if let Some(original) = fs::read(&own).ok().filter(|_| !backup.exists()) {
+    if let Ok(original) = fs::read(&own)
+        && !backup.exists()
+    {
         write_durably(&backup, &original)?;
     }
     write_durably(&own, &text)?;
@@ -65,6 +71,7 @@ pub(super) async fn prepare(layout: &Layout, settings: &Settings) -> Result<(), 
         write_durably(&ident, &maps.unwrap_or_default())?;
         log_line(format_args!("copied the settings of {} to {}", source.display(), own.display()));
     }
+
     // After a crash, PostgreSQL must empty the unlogged tables.
     if control.state() == "shut down" { unlogged::hide(layout) } else { unlogged::reveal(layout) }?;
     log_line("the previous pg_hba.conf is no longer used; clients need hba lines in the service file");
@@ -103,10 +110,12 @@ fn unsupported(layout: &Layout, control: &ControlData) -> Option<String> {
         "it last ran with wal_level = minimal; start it once with wal_level = replica, and stop it"
     } else if let Some(location) = tablespaces::find_undeclared(layout) {
         return Some(tablespaces::undeclared(&location));
-    } else if let Some(target) = fs::read_link(layout.wal()).ok().filter(|_| layout.external.wal.is_none()) {
-        let is_entry =
-            external::major_version(data).is_some_and(|it| target.ends_with(external::wal_entry(it)));
-        let directory = target.parent().filter(|_| is_entry);
+    } else if layout.external.wal.is_none()
+        && let Ok(target) = fs::read_link(layout.wal())
+    {
+        let is_entry = external::major_version(data)
+            .is_some_and(|version| target.ends_with(external::wal_entry(version)));
+        let directory = if is_entry { target.parent() } else { None };
         return Some(format!(
             "pg_wal is a symbolic link; create {0} on every host, and add wal = \"{0}\"",
             directory.unwrap_or(&target).display()

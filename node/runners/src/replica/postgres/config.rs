@@ -188,9 +188,15 @@ fn reserved(layout: &Layout, inputs: &Inputs<'_>) -> Vec<(&'static str, String)>
     let sockets = socket_dirs(layout, inputs.parameters);
     let sockets: Vec<_> =
         sockets.iter().map(|path| format!("\"{}\"", path.to_string_lossy().replace('"', "\"\""))).collect();
-    let archive = layout.spec.archive.as_ref();
+
     // Every search for WAL starts a shell while the command is set. Version 13 needs a restart to change it.
-    let restore = archive.filter(|_| inputs.reads_archive || inputs.version < 14);
+    let restore_command = match &layout.spec.archive {
+        Some((_, command)) if inputs.reads_archive || inputs.version < 14 => {
+            restore_gate::wrap(layout, command)
+        }
+        Some(_) | None => String::new(),
+    };
+
     let mut all = vec![
         ("data_directory", layout.data.display().to_string()),
         ("hba_file", hba_path(layout).display().to_string()),
@@ -202,20 +208,26 @@ fn reserved(layout: &Layout, inputs: &Inputs<'_>) -> Vec<(&'static str, String)>
         ("recovery_min_apply_delay", inputs.delay.unwrap_or_default().as_millis().to_string()),
         ("recovery_target_timeline", "latest".to_owned()),
         ("archive_command", inputs.archive_command.to_owned()),
-        (
-            "restore_command",
-            restore.map(|(_, command)| restore_gate::wrap(layout, command)).unwrap_or_default(),
-        ),
+        ("restore_command", restore_command),
         ("primary_conninfo", primary),
         ("synchronous_standby_names", standby_names(inputs.quorum, inputs.role)),
         ("wal_retrieve_retry_interval", format!("{}ms", retry.as_millis())),
     ];
     all.extend(CLEARED.map(|name| (name, String::new())));
-    all.extend(inputs.keeps_all_wal.then(|| ("wal_keep_size", ALL_WAL_MB.to_string())));
-    all.extend(inputs.has_had_lineage.then(|| ("archive_mode", "on".to_owned())));
+
+    if inputs.keeps_all_wal {
+        all.push(("wal_keep_size", ALL_WAL_MB.to_string()));
+    }
+    if inputs.has_had_lineage {
+        all.push(("archive_mode", "on".to_owned()));
+    }
     all.extend(inputs.slots.fixed.iter().cloned());
-    all.extend((inputs.version >= 15).then(|| ("archive_library", String::new())));
-    all.extend((inputs.version < 16).then(|| ("promote_trigger_file", String::new())));
+    if inputs.version >= 15 {
+        all.push(("archive_library", String::new()));
+    }
+    if inputs.version < 16 {
+        all.push(("promote_trigger_file", String::new()));
+    }
     if *inputs.role == Role::Detached {
         all.extend(
             ["max_standby_archive_delay", "max_standby_streaming_delay"].map(|name| (name, "0".to_owned())),

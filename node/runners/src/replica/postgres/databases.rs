@@ -101,7 +101,10 @@ impl State {
             let round = result.unwrap_or_else(failed);
             self.finish(round);
         }
-        if let Some(passwords) = directive.passwords.as_ref().filter(|_| self.work.is_none()) {
+
+        if self.work.is_none()
+            && let Some(passwords) = &directive.passwords
+        {
             let declared = declared_roles(passwords, &directive.settings);
             self.has_attempted |= declared == self.last.declared;
             if declared != self.last.declared || self.needs_round(session).await {
@@ -111,7 +114,8 @@ impl State {
                 self.work = Some(Background::spawn(round));
             }
         }
-        self.last.failure.clone().filter(|_| self.last.declared != self.applied)
+
+        if self.last.declared == self.applied { None } else { self.last.failure.clone() }
     }
 
     fn finish(&mut self, mut round: Round) {
@@ -156,13 +160,17 @@ impl State {
 
     /// The differences that need an operator, and the recent repairs.
     pub fn findings(&self) -> Vec<Finding> {
+        let mut findings = self.last.findings.clone();
+
         // A database that is serving its clients does not become unhealthy because a repair has failed.
-        let failure = self.last.failure.iter().filter(|_| self.last.declared == self.applied);
-        let failure = failure.map(|cause| Finding::new(kind::DATABASE_DIFFERS, cause.clone()));
+        if let Some(cause) = &self.last.failure
+            && self.last.declared == self.applied
+        {
+            findings.push(Finding::new(kind::DATABASE_DIFFERS, cause.clone()));
+        }
         let repairs = self.repairs.iter().filter(|(_, until)| task_clock::now() < **until);
-        let repairs = repairs.map(|(repair, _)| Finding::new(kind::DATABASE_REPAIRED, repair.clone()));
-        let mut findings: Vec<Finding> =
-            self.last.findings.iter().cloned().chain(failure).chain(repairs).collect();
+        findings.extend(repairs.map(|(repair, _)| Finding::new(kind::DATABASE_REPAIRED, repair.clone())));
+
         findings.sort_by_key(|finding| finding.kind != kind::DATABASE_MISSING);
         findings.truncate(MAX_FINDINGS);
         findings

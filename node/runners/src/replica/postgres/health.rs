@@ -62,10 +62,16 @@ impl Postgres {
             self.test_retention().await;
             self.health.postpone();
         }
+
         observation.sample.pending_restart.clone_from(&self.health.pending_restart);
         observation.message = observation.message.take().or_else(|| self.health.message.clone());
-        let probe = self.retention.failing_command.as_ref().or(self.retention.unused_slot.as_ref());
-        let problem = self.health.problem.as_ref().or(probe.filter(|_| !directive.stores_probes));
+
+        let failed_probe = if directive.stores_probes {
+            None
+        } else {
+            self.retention.failing_command.as_ref().or(self.retention.unused_slot.as_ref())
+        };
+        let problem = self.health.problem.as_ref().or(failed_probe);
         observation.problem = observation.problem.take().or_else(|| problem.cloned());
         Ok(())
     }

@@ -92,8 +92,14 @@ impl Postgres {
     pub(super) async fn apply_passwords(&mut self, directive: &Directive, is_source: bool) -> Option<String> {
         let is_first = matches!(directive.order, Order::Lead { is_first: true, .. });
         // The preparation of the first primary sets the passwords with which it began.
-        let passwords = directive.passwords.as_ref().filter(|_| is_source || !is_first);
-        let passwords = passwords.filter(|it| self.passwords.applied != Some(revisions(it)))?;
+        if is_first && !is_source {
+            return None;
+        }
+        let passwords = directive.passwords.as_ref()?;
+        if self.passwords.applied == Some(revisions(passwords)) {
+            return None;
+        }
+
         if self.passwords.failure.as_ref().is_none_or(|(_, retry)| task_clock::now() >= *retry) {
             self.passwords.failure = self.alter_roles(passwords, is_first).await.err().map(|error| {
                 let problem = format!("cannot set the password from the changed secret, so standbys may be unable to reconnect: {error}");
@@ -109,9 +115,14 @@ impl Postgres {
         );
         // The role is about to be created.
         let Some(role) = self.session.rows(&query).await?.pop() else { return Ok(()) };
-        let recorded = role.text("comment").strip_prefix(COMMENT).and_then(|rest| rest.split_once(" and "));
+
         // The comment in restored data may come from another cluster.
-        let recorded = recorded.filter(|_| !is_first || self.passwords.applied.is_some());
+        let recorded = if is_first && self.passwords.applied.is_none() {
+            None
+        } else {
+            role.text("comment").strip_prefix(COMMENT).and_then(|rest| rest.split_once(" and "))
+        };
+
         let [replication, superuser] = revisions(passwords).map(|revision| revision.to_string());
         if recorded != Some((replication.as_str(), superuser.as_str())) {
             let mut changed = Vec::new();
@@ -123,6 +134,7 @@ impl Postgres {
                 changed
                     .extend(passwords.superuser.iter().map(|password| (self.layout.user.as_str(), password)));
             }
+
             let alter = |(role, password): &(&str, &Password)| {
                 format!("ALTER ROLE {} PASSWORD {}; ", escape_identifier(role), verifier(&password.value))
             };
@@ -132,8 +144,11 @@ impl Postgres {
                  COMMENT ON ROLE {REPLICATION_ROLE} IS '{COMMENT}{replication} and {superuser}'"
             );
             self.session.rows(&transaction).await?;
-            for (role, _) in changed.iter().filter(|_| recorded.is_some()) {
-                log_line(format_args!("changed the password of the role {role}"));
+
+            if recorded.is_some() {
+                for (role, _) in &changed {
+                    log_line(format_args!("changed the password of the role {role}"));
+                }
             }
         }
         self.passwords.applied = Some(revisions(passwords));

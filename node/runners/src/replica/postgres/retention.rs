@@ -105,12 +105,14 @@ impl Postgres {
             return;
         }
         self.retention.due = Some(now + CHECK_INTERVAL);
+
         let rows = self.session.rows(QUERY).await.unwrap_or_default();
         let Some(row) = rows.first() else {
             self.outcomes.forget(Test::Archiver);
             self.outcomes.forget(Test::Slots);
             return;
         };
+
         let oldest = Some(row.text("oldest")).filter(|file| self.role == Role::Primary && !file.is_empty());
         let has_stalled = self.retention.note_oldest(oldest, now);
         if self.lineage.path.is_some() {
@@ -125,14 +127,17 @@ impl Postgres {
             });
             let failure = if row.is_true("is_off") {
                 Some("archive_mode is off, so nothing is archived; remove that setting and restart the service".to_owned())
+            } else if has_stalled && let Some(file) = oldest {
+                let seconds = STALL_TIME.as_secs();
+                Some(format!(
+                    "archive_command has not archived {file} within {seconds} s, so WAL accumulates; see the task's log"
+                ))
             } else {
-                oldest.filter(|_| has_stalled).map(|file| {
-                    let seconds = STALL_TIME.as_secs();
-                    format!("archive_command has not archived {file} within {seconds} s, so WAL accumulates; see the task's log")
-                })
+                None
             };
             self.outcomes.record(Test::Archiver, self.retention.failing_command.clone().or(failure));
         }
+
         let slots: Vec<Slot<'_>> = rows.iter().filter_map(Slot::of).collect();
         self.outcomes.record(Test::Slots, self.retention.note_slots(&slots, now));
     }

@@ -85,6 +85,7 @@ impl Postgres {
         self.upgrade.is_superseded |= known.is_none() && self.upgrade.work.is_some();
         let mut report =
             known.unwrap_or(UpgradeReport { request: order.request, ..UpgradeReport::default() });
+
         // `--finish` cannot be requested again after the cause is corrected.
         let is_repeated = order.task == UpgradeTask::Delete
             && report.result == UpgradeResult::Failed
@@ -92,8 +93,14 @@ impl Postgres {
         let is_due = (report.result == UpgradeResult::Running || is_repeated) && self.upgrade.work.is_none();
         let is_replicated =
             own.data == Data::Present && matches!(own.activity, Activity::Primary | Activity::Streaming);
-        let finished = Background::take(&mut self.upgrade.work).await;
-        let mut result = finished.filter(|_| !std::mem::take(&mut self.upgrade.is_superseded));
+
+        let mut result = Background::take(&mut self.upgrade.work).await;
+        if result.is_some() && self.upgrade.is_superseded {
+            // That work was begun for an earlier request.
+            self.upgrade.is_superseded = false;
+            result = None;
+        }
+
         match order.task {
             UpgradeTask::Check if is_due => {
                 let check = check::run(layout, other, directive.clone(), self.role == Role::Primary);
@@ -124,8 +131,12 @@ impl Postgres {
             }
             _ => {}
         }
+
         match result {
-            Some(Ok(warnings)) => (report.result, report.text) = (UpgradeResult::Done, warnings.join("\n")),
+            Some(Ok(warnings)) => {
+                report.result = UpgradeResult::Done;
+                report.text = warnings.join("\n");
+            }
             Some(Err(error)) => {
                 // A host that has joined since the upgrade has no old data.
                 if order.task != UpgradeTask::Watch && report.text != error.to_string() {
@@ -137,6 +148,7 @@ impl Postgres {
             }
             None => {}
         }
+
         if matches!(order.task, UpgradeTask::Watch | UpgradeTask::SetAside)
             && own.activity == Activity::Primary
         {
@@ -156,11 +168,11 @@ impl Postgres {
     /// pgBackRest refuses the WAL of another system identifier until its stanza is upgraded. It is attempted once in a run; the
     /// failing archive is reported anyway.
     fn upgrade_stanza(&mut self, repository: Option<&PgBackRest>) {
-        let Some(PgBackRest { stanza, config }) =
-            repository.filter(|_| self.upgrade.stanza_upgrade.is_none())
-        else {
+        if self.upgrade.stanza_upgrade.is_some() {
             return;
-        };
+        }
+        let Some(PgBackRest { stanza, config }) = repository else { return };
+
         let mut command = process::command("pgbackrest");
         command.args(config.iter().map(|path| format!("--config={path}"))).arg(format!("--stanza={stanza}"));
         command.arg(format!("--pg1-path={}", self.layout.data.display()));

@@ -35,12 +35,13 @@ pub(super) fn check(layout: &Layout) -> Result<(), Error> {
     let wal = layout.wal();
     let has_files =
         fs::read_dir(&wal).is_ok_and(|all| all.flatten().any(|file| is_wal_file(&file.file_name())));
-    if let Some(target) = fs::read_link(&wal).ok().filter(|_| !has_files) {
+    if !has_files && let Ok(target) = fs::read_link(&wal) {
         return Err(Error::Failed(format!(
             "the WAL in {} is missing; mount its file system, or run 'musterctl service reinit' if it is lost",
             target.display()
         )));
     }
+
     let device = |path: &Path| fs::symlink_metadata(path).map(|found| found.dev()).ok();
     if layout.external.wal.is_some() && !wal.is_symlink() && device(&wal) != device(&layout.data) {
         return Err(Error::Failed(format!(

@@ -42,13 +42,16 @@ impl Round {
             Ok(catalog) => catalog,
             Err(error) => return Self::failed(declared, &error),
         };
+
         let mut round = Self::default();
         let mut failed = None;
         for role in &declared {
             // The alternate role must not become a member of an owner that was refused.
-            let Some(found) = catalog.0.get(&role.name).filter(|_| failed != Some(&role.database)) else {
+            if failed == Some(&role.database) {
                 continue;
-            };
+            }
+            let Some(found) = catalog.0.get(&role.name) else { continue };
+
             let mut result = round.provide(&mut session, role, found, applied.contains(role)).await;
             if result.is_err() {
                 failed = Some(&role.database);
@@ -63,6 +66,7 @@ impl Round {
                     .get_or_insert(format!("cannot set up the database {database} and {own}: {error}"));
             }
         }
+
         let settled = if round.has_changed { Catalog::default() } else { catalog };
         Self { declared, settled, ..round }
     }

@@ -216,7 +216,10 @@ async fn check_space(old: &Layout, target: &Layout) -> Result<(), Error> {
 
 /// Checks that the new version has the extensions of every database. Returns a warning about those that it could update.
 async fn check_extensions(old: &Layout, trial: &Trial) -> Result<Option<String>, Error> {
-    let (mut new, version, mut outdated) = (trial.layout.session(), trial.version, BTreeSet::new());
+    let mut new = trial.layout.session();
+    let version = trial.version;
+    let mut outdated = BTreeSet::new();
+
     for row in old.session().rows("SELECT datname FROM pg_database WHERE datallowconn").await? {
         let database = row.text("datname");
         for used in old.session().in_database(database).rows(EXTENSIONS).await? {
@@ -235,6 +238,7 @@ async fn check_extensions(old: &Layout, trial: &Trial) -> Result<Option<String>,
             }
         }
     }
+
     let names = Vec::from_iter(outdated).join(", ");
     Ok((!names.is_empty()).then(|| format!("after the upgrade, run ALTER EXTENSION ... UPDATE for: {names}")))
 }

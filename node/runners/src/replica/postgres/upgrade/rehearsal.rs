@@ -38,6 +38,7 @@ pub(super) async fn run(old: &Layout, trial: &Trial) -> Result<(), Error> {
             )));
         }
     }
+
     let mut dump = client(trial, "pg_dumpall", old);
     dump.args([
         "--schema-only",
@@ -58,9 +59,11 @@ pub(super) async fn run(old: &Layout, trial: &Trial) -> Result<(), Error> {
         "--output=/dev/null",
     ]);
     let output = process::run(restore.args(["--dbname=postgres", "--file", DUMP]), STEP_TIME).await?;
-    let Some((line, cause)) =
-        output.stderr.lines().rev().find_map(parse_error).filter(|_| !output.status.success())
-    else {
+    if output.status.success() {
+        return Ok(());
+    }
+
+    let Some((line, cause)) = output.stderr.lines().rev().find_map(parse_error) else {
         return output.success("psql").map(drop);
     };
     Err(Error::Failed(format!(

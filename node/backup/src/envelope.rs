@@ -40,6 +40,7 @@ impl AgeHeader {
         } else if !start.starts_with(AGE_V1) {
             return Err(ReadError::Corrupt("the first line does not name version 1 of age".to_owned()));
         }
+
         let mut header = Self { bytes: 0, recipients: 0 };
         for line in start.split_inclusive(|byte| *byte == b'\n') {
             header.bytes += line.len() as u64;
@@ -51,6 +52,7 @@ impl AgeHeader {
                 header.recipients += 1;
             }
         }
+
         if start.len() < MAX_HEADER_BYTES {
             return Err(ReadError::Truncated);
         }

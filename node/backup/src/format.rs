@@ -59,14 +59,17 @@ pub(crate) fn encode(backup: &Backup) -> Result<Zeroizing<Vec<u8>>, WriteError> 
     let header =
         Header { created_ms: backup.created.0, node: backup.node.clone(), version: backup.version.clone() };
     put_frame(&mut out, HEADER, &header.encode_to_vec())?;
+
     write_state(&without_session_keys(&backup.state), SessionKeys::Include, |record| {
         put_frame(&mut out, STATE, &Zeroizing::new(record.encode_to_vec()))
     })?;
     for (id, key) in &backup.secret_keys {
         put_frame(&mut out, KEY, &Zeroizing::new([id.0.as_slice(), key.as_slice()].concat()))?;
     }
+
     let checksum = digest(&SHA256, &out);
     put_frame(&mut out, END, checksum.as_ref())?;
+
     let padded = out.len().next_multiple_of(PADDING_UNIT);
     reserve(&mut out, padded);
     out.resize(padded, 0);
@@ -85,12 +88,15 @@ fn without_session_keys(state: &State) -> State {
 }
 
 fn put_frame(out: &mut Zeroizing<Vec<u8>>, kind: u8, payload: &[u8]) -> Result<(), WriteError> {
-    let length = u32::try_from(payload.len()).ok().filter(|length| *length <= MAX_FRAME_BYTES);
-    let length = length.ok_or(WriteError::TooLarge { part: "a record", limit: MAX_FRAME_BYTES.into() })?;
+    let length = match u32::try_from(payload.len()) {
+        Ok(length) if length <= MAX_FRAME_BYTES => length,
+        _ => return Err(WriteError::TooLarge { part: "a record", limit: MAX_FRAME_BYTES.into() }),
+    };
     let total = out.len() + size_of::<u8>() + size_of::<u32>() + payload.len();
     if total as u64 > MAX_PLAINTEXT_BYTES {
         return Err(WriteError::TooLarge { part: "the state", limit: MAX_PLAINTEXT_BYTES });
     }
+
     reserve(out, total);
     out.push(kind);
     out.extend_from_slice(&length.to_be_bytes());
@@ -111,11 +117,14 @@ fn reserve(out: &mut Zeroizing<Vec<u8>>, total: usize) {
 pub(crate) fn decode(input: impl Read) -> Result<Backup, ReadError> {
     let mut frames = Frames { input, checksum: Context::new(&SHA256) };
     frames.read_preamble()?;
+
     let (HEADER, header) = frames.read_frame()? else { return Err(corrupt("the header is missing")) };
     let header = Header::decode(header.as_slice()).map_err(corrupt)?;
+
     let mut state = StateReader::new();
     let mut secret_keys = Vec::new();
     loop {
+        // The checksum in the last frame does not cover that frame.
         let checksum = frames.checksum.clone();
         match frames.read_frame()? {
             (STATE, record) if secret_keys.is_empty() => {
@@ -131,6 +140,7 @@ pub(crate) fn decode(input: impl Read) -> Result<Backup, ReadError> {
             (kind, _) => return Err(corrupt(format_args!("a frame of kind {kind} is unexpected"))),
         }
     }
+
     frames.read_padding()?;
     let state = state.finish().map_err(invalid_state)?;
     let Header { created_ms, node, version } = header;
@@ -147,6 +157,7 @@ fn validate(backup: Backup) -> Result<Backup, ReadError> {
     if state.cluster.is_none() {
         return Err(corrupt("it contains no cluster"));
     }
+
     let has_key = |key| backup.secret_keys.iter().any(|(id, _)| *id == key);
     if let Some((name, _)) = state.secrets.iter().find(|(_, secret)| !has_key(secret.key)) {
         return Err(corrupt(format_args!("the key of secret {name} is missing")));
@@ -204,6 +215,7 @@ impl<R: Read> Frames<R> {
         if length > MAX_FRAME_BYTES {
             return Err(ReadError::TooLarge { part: "a record in it", limit: MAX_FRAME_BYTES.into() });
         }
+
         let payload = self.read_up_to(length as usize)?;
         if payload.len() < length as usize { Err(ReadError::Truncated) } else { Ok((kind, payload)) }
     }

@@ -59,13 +59,20 @@ impl Recipients {
                 return Err(KeyError::Recipients(cause));
             }
         }
+
+        if parsed.is_empty() {
+            let cause = "a backup needs a recipient; create a key with 'musterctl snapshot keygen'";
+            return Err(KeyError::Recipients(cause.to_owned()));
+        }
+
         let post_quantum = parsed.iter().filter(|(text, _)| text.starts_with(POST_QUANTUM_PREFIX)).count();
-        let cause = match parsed.len() {
-            0 => "a backup needs a recipient; create a key with 'musterctl snapshot keygen'",
-            count if post_quantum == 0 || post_quantum == count => return Ok(Self(parsed)),
-            _ => "age cannot mix post-quantum recipients (age1pq1...) with others; use keys of one kind",
-        };
-        Err(KeyError::Recipients(cause.to_owned()))
+        if post_quantum > 0 && post_quantum < parsed.len() {
+            let cause =
+                "age cannot mix post-quantum recipients (age1pq1...) with others; use keys of one kind";
+            return Err(KeyError::Recipients(cause.to_owned()));
+        }
+
+        Ok(Self(parsed))
     }
 
     /// The keys in their canonical spelling.
@@ -103,11 +110,12 @@ fn parse_recipient(text: &str) -> Result<(String, Box<dyn Recipient + Send + Syn
 pub fn read_recipients_file(file: &Path) -> Result<Vec<String>, KeyError> {
     let invalid = |cause| KeyError::File { file: file.to_owned(), cause };
     let text = read_text(file).map_err(invalid)?;
-    let parse = |(number, line)| match parse_recipient(line) {
-        Ok((key, _)) => Ok(key),
-        Err(cause) => Err(invalid(format!("line {number}: {cause}"))),
-    };
-    let keys = key_lines(&text).map(parse).collect::<Result<Vec<_>, _>>()?;
+
+    let mut keys = Vec::new();
+    for (number, line) in key_lines(&text) {
+        let (key, _) = parse_recipient(line).map_err(|cause| invalid(format!("line {number}: {cause}")))?;
+        keys.push(key);
+    }
     if keys.is_empty() {
         return Err(invalid("it contains no public key; add a line that begins with age1".to_owned()));
     }
@@ -132,6 +140,7 @@ impl PrivateKeys {
             return Err("it is an encrypted file; if it is a key with a passphrase, decrypt it with 'age --decrypt' first"
                 .to_owned());
         }
+
         let mut keys: Vec<(String, Box<dyn Identity>)> = Vec::new();
         for (number, line) in key_lines(text) {
             let line = Zeroizing::new(line.to_ascii_uppercase());
@@ -145,6 +154,7 @@ impl PrivateKeys {
                 ));
             }
         }
+
         if keys.is_empty() {
             return Err(format!(
                 "it contains no private key; use the file from 'musterctl snapshot keygen' or age-keygen, which has a \
@@ -183,15 +193,20 @@ fn abbreviate(text: &str) -> String {
 
 /// All lines, trimmed, with their numbers.
 pub(crate) fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let lines = (1..).zip(text.lines()).flat_map(|(number, line)| line.split('\r').map(move |l| (number, l)));
-    lines.map(|(number, line)| (number, line.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')))
+    let is_padding = |c: char| c.is_whitespace() || c == '\u{feff}';
+
+    (1..).zip(text.lines()).flat_map(move |(number, line)| {
+        // `str::lines` does not end a line at a carriage return alone.
+        line.split('\r').map(move |part| (number, part.trim_matches(is_padding)))
+    })
 }
 
 /// The lines that are neither blank nor comments.
 fn key_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let bare =
-        lines(text).map(|(number, line)| (number, line.split('#').next().unwrap_or_default().trim_end()));
-    bare.filter(|(_, line)| !line.is_empty())
+    lines(text).filter_map(|(number, line)| {
+        let before_comment = line.split('#').next().unwrap_or_default().trim_end();
+        if before_comment.is_empty() { None } else { Some((number, before_comment)) }
+    })
 }
 
 pub(crate) fn unreadable(error: std::io::Error) -> String {
@@ -211,6 +226,7 @@ pub(crate) fn decode_text(input: impl Read) -> Result<Zeroizing<String>, String>
             "it is larger than the limit of {MAX_KEY_FILE_BYTES} bytes; check the file name"
         ));
     }
+
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
         String::from_utf16_lossy(&Zeroizing::new(units.collect::<Vec<_>>()))

@@ -58,14 +58,18 @@ impl Kit {
     ) -> Result<Self, String> {
         let random = ring::rand::generate::<[u8; PASSWORD_BYTES]>(&ring::rand::SystemRandom::new())
             .map_err(|_| "the system provides no random numbers; use another machine")?;
+        let password = random.expose().iter().map(|byte| format!("{byte:02x}")).collect();
+
         let pair = KeyPair::generate();
+        // The preceding line is a comment with the public key.
+        let private_key = pair.file.lines().next_back().unwrap_or_default().to_owned();
         let kit = Self {
             location: Location::default(),
             access_key: Redacted::default(),
             secret_key: Redacted::default(),
             cluster: cluster.to_owned(),
-            state_password: Redacted(random.expose().iter().map(|byte| format!("{byte:02x}")).collect()),
-            private_key: Redacted(pair.file.lines().next_back().unwrap_or_default().to_owned()),
+            state_password: Redacted(password),
+            private_key: Redacted(private_key),
             recipient: pair.public,
         };
         kit.with_store(location, access_key, secret_key)
@@ -109,18 +113,26 @@ impl Kit {
 
     fn parse(text: &str) -> Result<Self, String> {
         let lines = || keys::lines(text).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-        match lines().filter_map(|(_, line)| setting(line)).find(|(name, _)| *name == FORMAT) {
+
+        // The format comes first, because another one may have settings that are unknown here.
+        let format = lines().filter_map(|(_, line)| setting(line)).find(|(name, _)| *name == FORMAT);
+        match format {
             Some((_, VERSION)) => {}
             Some(_) => {
                 return Err("its format is unknown; use the version of Muster that wrote it".to_owned());
             }
             None => return Err("it is not a kit; use the file from 'musterctl backup enable'".to_owned()),
         }
+
         let mut values = BTreeMap::new();
-        let mut ca = None::<String>;
+        let mut ca: Option<String> = None;
         for (number, line) in lines() {
             match setting(line) {
-                Some(("ca", value)) => ca.get_or_insert_default().extend([value, "\n"]),
+                Some(("ca", value)) => {
+                    let pem = ca.get_or_insert_default();
+                    pem.push_str(value);
+                    pem.push('\n');
+                }
                 Some((name, value)) if SETTINGS.contains(&name) => {
                     if values.insert(name, value).is_some() {
                         return Err(format!("line {number} sets {name} again; remove one of the two lines"));
@@ -131,6 +143,7 @@ impl Kit {
                 }
             }
         }
+
         let value = |name: &str| match values.get(name) {
             Some(value) => Ok((*value).to_owned()),
             None => Err(format!("it lacks the setting {name}; {COPY_AGAIN}")),
@@ -146,7 +159,9 @@ impl Kit {
             recipient: recipient.ok_or_else(|| mistyped("private_key"))?,
             private_key,
         };
-        kit.check().map(|()| kit)
+
+        kit.check()?;
+        Ok(kit)
     }
 
     fn check(&self) -> Result<(), String> {
@@ -158,10 +173,12 @@ impl Kit {
         ] {
             if is_s3 && value.is_empty() {
                 return Err(format!("{name} is empty; an S3 store needs it"));
-            } else if !value.bytes().all(|byte| byte.is_ascii_graphic()) || value.starts_with(['"', '\'']) {
+            }
+            if !value.bytes().all(|byte| byte.is_ascii_graphic()) || value.starts_with(['"', '\'']) {
                 return Err(format!("{name} has quotes, spaces or characters outside ASCII; remove them"));
             }
         }
+
         for (name, value, digits) in [
             ("cluster", &self.cluster, CLUSTER_DIGITS),
             ("state_password", &self.state_password.0, 2 * PASSWORD_BYTES),
@@ -179,6 +196,7 @@ impl Kit {
         let Location { url, region, ca } = &self.location;
         let ca = keys::lines(ca.as_deref().unwrap_or_default()).filter(|(_, line)| !line.is_empty());
         let ca: String = ca.map(|(_, line)| format!("ca = {line}\n")).collect();
+
         Zeroizing::new(format!(
             "# Muster recovery kit. It opens all backups of the cluster, and it cannot be replaced if it is lost.\n\
              # Keep it secret and outside the cluster, for example in a password manager.\n\

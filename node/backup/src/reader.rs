@@ -21,7 +21,8 @@ const TOO_LARGE: ReadError = ReadError::TooLarge { part: "the file", limit: MAX_
 /// [`BackupError`], which names the file, the cause and the remedy.
 pub fn read(file: &Path, key_file: &Path) -> Result<Backup, BackupError> {
     let keys = PrivateKeys::read(key_file)?;
-    with_file(file, |input| decrypt(input, &keys)).map(|(_, backup)| backup)
+    let (_, backup) = with_file(file, |input| decrypt(input, &keys))?;
+    Ok(backup)
 }
 
 /// Checks a backup as far as possible: completely with a key file, otherwise only its header and length.
@@ -29,23 +30,25 @@ pub fn read(file: &Path, key_file: &Path) -> Result<Backup, BackupError> {
 /// # Errors
 /// [`BackupError`].
 pub fn inspect(file: &Path, key_file: Option<&Path>) -> Result<(Envelope, Option<Backup>), BackupError> {
-    match key_file.map(PrivateKeys::read).transpose()? {
-        Some(keys) => {
-            with_file(file, |input| decrypt(input, &keys)).map(|(outer, inner)| (outer, Some(inner)))
-        }
-        None => with_file(file, examine).map(|envelope| (envelope, None)),
-    }
+    let Some(key_file) = key_file else {
+        return Ok((with_file(file, examine)?, None));
+    };
+
+    let keys = PrivateKeys::read(key_file)?;
+    let (envelope, backup) = with_file(file, |input| decrypt(input, &keys))?;
+    Ok((envelope, Some(backup)))
 }
 
 fn with_file<T>(file: &Path, read: impl FnOnce(File) -> Result<T, ReadError>) -> Result<T, BackupError> {
-    let open = || {
-        let input = File::open(file).map_err(ReadError::Io)?;
-        if input.metadata().map_err(ReadError::Io)?.len() > MAX_BACKUP_BYTES {
-            return Err(TOO_LARGE);
-        }
-        Ok(input)
-    };
-    open().and_then(read).map_err(|cause| BackupError::File { file: file.to_owned(), cause })
+    open(file).and_then(read).map_err(|cause| BackupError::File { file: file.to_owned(), cause })
+}
+
+fn open(file: &Path) -> Result<File, ReadError> {
+    let input = File::open(file).map_err(ReadError::Io)?;
+    if input.metadata().map_err(ReadError::Io)?.len() > MAX_BACKUP_BYTES {
+        return Err(TOO_LARGE);
+    }
+    Ok(input)
 }
 
 /// Checks the header and the length of a backup, which needs no key.
@@ -67,6 +70,7 @@ pub fn examine(input: impl Read) -> Result<Envelope, ReadError> {
 pub fn decrypt(input: impl Read, keys: &PrivateKeys) -> Result<(Envelope, Backup), ReadError> {
     let mut source = Source::new(input);
     let (start, header) = source.read_start()?;
+
     let decoded = Decryptor::new_buffered(BufReader::new(start.as_slice().chain(&mut source)))
         .and_then(|decryptor| decryptor.decrypt(keys.identities()))
         .map_err(|error| match error {
@@ -75,6 +79,7 @@ pub fn decrypt(input: impl Read, keys: &PrivateKeys) -> Result<(Envelope, Backup
             other => invalid_header(other),
         })
         .and_then(format::decode);
+
     match decoded {
         Ok(backup) => Ok((source.finish(&header)?, backup)),
         // To age, a truncated chunk and a modified one look alike. The length tells them apart.
@@ -111,7 +116,11 @@ impl<R: Read> Source<R> {
     fn read_start(&mut self) -> Result<(Vec<u8>, AgeHeader), ReadError> {
         let mut start = Vec::new();
         self.by_ref().take(MAX_HEADER_BYTES as u64).read_to_end(&mut start).map_err(ReadError::Io)?;
-        let header = self.failure.take().map_or_else(|| AgeHeader::find(&start), Err)?;
+        if let Some(failure) = self.failure.take() {
+            return Err(failure);
+        }
+
+        let header = AgeHeader::find(&start)?;
         Ok((start, header))
     }
 

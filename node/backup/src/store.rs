@@ -26,14 +26,25 @@ pub fn store(path: &Path, content: &[u8], if_exists: IfExists) -> io::Result<()>
     name.push(path.file_name().ok_or(ErrorKind::IsADirectory)?);
     name.push(format!(".{}{PARTIAL_SUFFIX}", std::process::id()));
     let partial = path.with_file_name(name);
+
     remove_if_present(&partial)?;
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
-    let stored = file.write_all(content).and_then(|()| file.sync_all()).and_then(|()| match if_exists {
+    let written = file.write_all(content).and_then(|()| file.sync_all());
+    let stored = written.and_then(|()| match if_exists {
         IfExists::Fail => name_exclusively(&partial, path),
         IfExists::Replace => fs::rename(&partial, path),
     });
     drop(file);
-    stored.and(remove_if_present(&partial))?;
+
+    // The temporary name remains after a failure, and after a hard link.
+    let removed = remove_if_present(&partial);
+    stored?;
+    removed?;
+
+    sync_directory_of(path)
+}
+
+fn sync_directory_of(path: &Path) -> io::Result<()> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     match File::open(directory).and_then(|directory| directory.sync_all()) {
         // Some network file systems cannot sync a directory, and a drop directory cannot be opened.

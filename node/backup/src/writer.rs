@@ -25,8 +25,11 @@ pub fn encrypt(
 ) -> Result<Vec<u8>, WriteError> {
     // Before the read-back, which would report a missing key as corruption.
     for_each_secret(backup, |_, _, _, _| Ok(()))?;
+
     let plaintext = format::encode(backup)?;
-    for_each_secret(&format::decode(plaintext.as_slice()).map_err(WriteError::ReadBack)?, open_secret)?;
+    let read_back = format::decode(plaintext.as_slice()).map_err(WriteError::ReadBack)?;
+    for_each_secret(&read_back, open_secret)?;
+    drop(read_back);
 
     let encryptor = Encryptor::with_recipients(recipients.keys())
         .map_err(|error| WriteError::Encrypt(error.to_string()))?;
@@ -43,11 +46,12 @@ fn for_each_secret(
     backup: &Backup,
     check: impl Fn(&State, &SecretName, &Secret, &[u8]) -> Result<(), String>,
 ) -> Result<(), WriteError> {
-    backup.state.secrets.iter().try_for_each(|(name, secret)| {
+    for (name, secret) in &backup.state.secrets {
         let checked = match backup.secret_keys.iter().find(|(id, _)| *id == secret.key) {
             Some((_, key)) => check(&backup.state, name, secret, key),
             None => Err(format!("node {} does not have its key {}", backup.node, secret.key)),
         };
-        checked.map_err(|cause| WriteError::Secret { name: name.to_string(), cause })
-    })
+        checked.map_err(|cause| WriteError::Secret { name: name.to_string(), cause })?;
+    }
+    Ok(())
 }

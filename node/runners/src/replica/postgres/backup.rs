@@ -37,11 +37,14 @@ pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutc
     };
     let layout_of = |spec: &PostgresSpec| Layout::without_passwords(spec, spec.data.as_ref());
     let job = Job { layout: layout_of(spec)?, repository: Repository::new(&order.access)?, progress };
+
     match &order.work {
         Work::Backup { keep, tested, is_regular, is_independent } => {
             job.report("reading the list of backups");
             let usual = job.repository.catalog(None).await?.next_kind(clock::wall_now(), *is_regular);
-            job.back_up(if *is_independent { Kind::Full } else { usual }, *keep, tested.as_deref()).await
+            // B19: only a full backup depends on no earlier objects.
+            let kind = if *is_independent { Kind::Full } else { usual };
+            job.back_up(kind, *keep, tested.as_deref()).await
         }
         Work::Test(backup) => job.test(backup).await,
         Work::Restore { data, to, accept_loss, is_copy, primary, wal_end } => {
@@ -76,8 +79,10 @@ impl Job<'_> {
         let Self { layout, repository, .. } = self;
         let report = |share| self.report(format!("taking {}: {share}%", kind.description()));
         retry_throttled(|| repository.back_up(layout, kind, report)).await?;
+
         self.report("archiving a restore point");
         let marker = Some(marker::write(layout).await?);
+
         let catalog = repository.catalog(None).await?;
         let latest = catalog.backups.last().ok_or_else(|| {
             Error::Failed("the repository does not list the new backup; check the store".to_owned())
@@ -88,7 +93,9 @@ impl Job<'_> {
         let mut problem = None;
         if kept.len() < catalog.backups.len() {
             self.report("deleting expired backups");
-            problem = repository.expire(layout, kept).await.as_ref().err().map(expiry_problem);
+            if let Err(error) = repository.expire(layout, kept).await {
+                problem = Some(expiry_problem(&error));
+            }
         }
         // The job succeeds, because each repetition would store the same damage again.
         if latest.is_damaged() {
@@ -108,6 +115,7 @@ impl Job<'_> {
             Ok(staging) => staging,
             Err(error) => return Ok(JobOutcome::Untested(error.to_string())),
         };
+
         let label = backup.label.clone();
         let request =
             Request { label: Some(label.clone()), marker: backup.marker.clone(), ..Request::default() };
@@ -120,12 +128,15 @@ impl Job<'_> {
             restore.fetch().await?;
             restore.finish(version, true).await
         };
+
         let result = work.await;
         let duration_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         staging.discard().await;
+
         match result {
             Err(Error::Full(reason)) => Ok(JobOutcome::Untested(reason)),
-            result => result.map(|_| JobOutcome::Tested { label, duration_ms }),
+            Err(error) => Err(error),
+            Ok(_) => Ok(JobOutcome::Tested { label, duration_ms }),
         }
     }
 
@@ -140,15 +151,22 @@ impl Job<'_> {
             let remedy = "choose an earlier time, or omit --to";
             return Err(Error::Failed(format!("{} is in the future; {remedy}", UtcTime(to.0))));
         }
+
         // Every backup in this list ends before the marker.
         self.report("reading the list of backups");
         let catalog = self.repository.catalog(None).await?;
         if let Some(primary) = primary {
             self.report("archiving the current WAL segment");
             // The fault of the primary may be the reason for the restore.
-            let skip = |error| log_line(format_args!("continuing without the primary's latest WAL: {error}"));
-            request.marker = marker::write(&primary).await.map_err(skip).ok();
+            request.marker = match marker::write(&primary).await {
+                Ok(marker) => Some(marker),
+                Err(error) => {
+                    log_line(format_args!("continuing without the primary's latest WAL: {error}"));
+                    None
+                }
+            };
         }
+
         let staging = self.stage(set).await?;
         match self.restore_any(&staging, &catalog, request, is_copy).await {
             Ok(point) => {
@@ -172,6 +190,7 @@ impl Job<'_> {
     ) -> Result<Timestamp, Error> {
         self.report("listing the WAL archive");
         let mut plan = Plan::read(&self.repository, catalog, &request, &staging.work()).await?;
+
         let mut attempts = 0;
         loop {
             let restore = Restore::new(self, staging, &plan);
@@ -191,6 +210,7 @@ impl Job<'_> {
                 Ok(earlier) if earlier.segments.last() >= plan.segments.last() => earlier,
                 Ok(_) | Err(_) => return Err(failure),
             };
+
             log_line(format_args!("restoring backup {} instead: {failure}", earlier.backup.label));
             staging.clear().await?;
             plan = earlier;

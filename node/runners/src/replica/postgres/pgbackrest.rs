@@ -12,6 +12,7 @@ use std::time::Duration;
 use base64::Engine;
 use muster_core::promotion::{Directive, Position};
 use muster_core::spec::driver::postgres::PgBackRest;
+use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
 use super::copy::{self, COPY_SILENCE};
@@ -75,42 +76,34 @@ pub(super) async fn restore(
 ) -> Result<(), Error> {
     let report = |text: String| drop(progress.send_replace(Some(text)));
     report("restoring: reading the list of backups".to_owned());
+
     let this =
         Restore { layout, repository, host: upstream(directive)?, target, scratch: layout.state.join(NAME) };
     remove(&this.scratch).await?;
     external::create(&this.scratch)?;
+
     let primary = this.inspect_primary(directive.timeline).await?;
-    let choice =
-        catalog::choose(&info(command(repository, "info", "off"), &[], CATALOG_TIME).await?, &primary)
-            .map_err(Error::Failed)?;
+    let list = info(command(repository, "info", "off"), &[], CATALOG_TIME).await?;
+    let choice = catalog::choose(&list, &primary).map_err(Error::Failed)?;
+    drop(list);
     let label = &choice.backup.label;
     if fs::read_to_string(marker(layout)).is_ok_and(|previous| previous == *label) {
         return Err(Error::Failed(format!(
             "the standby has not caught up from backup {label}; check the WAL archive"
         )));
     }
+
     log_line(format_args!("restoring the pgBackRest backup {label}"));
-    this.restore_files(&choice.backup, |share| report(format!("restoring backup {label}: {share}"))).await?;
+    let report_step = |step: &str| report(format!("restoring backup {label}: {step}"));
+    this.restore_files(&choice.backup, report_step).await?;
     this.compare_history(&choice, &primary).await?;
-    let wal = target.join("pg_wal");
-    let bytes = primary.segment_bytes;
-    let count = (choice.end.offset - choice.start.offset) / bytes;
-    for index in 0..count {
-        report(format!("restoring backup {label}: WAL segment {} of {count}", index + 1));
-        let name = history::segment_name(
-            Position { offset: choice.start.offset + index * bytes, ..choice.start },
-            bytes,
-        );
-        if !this.fetch_archived(&name, &wal).await? {
-            return Err(Error::Failed(format!("the archive lacks {name}, which backup {label} needs")));
-        }
-        let status = wal.join(format!("archive_status/{name}.done"));
-        fs::write(&status, "").map_err(Error::io("create", &status))?;
-    }
+    this.fetch_wal(&choice, primary.segment_bytes, report_step).await?;
+
     let history = format!("pg_wal/{}", history::file_name(directive.timeline));
     for name in CONFIGURATION_FILES.into_iter().chain([history.as_str()]) {
         write_durably(&target.join(name), &this.read_from_primary(name).await?)?;
     }
+
     process::run(process::command("sync").arg("--file-system").arg(target), COPY_SILENCE)
         .await?
         .success("sync")?;
@@ -122,6 +115,7 @@ pub(super) async fn restore(
 pub(super) async fn test_latest(repository: PgBackRest, primary: Primary) -> Result<Position, Error> {
     let list = info(command(&repository, "info", "off"), &[], CATALOG_TIME).await?;
     let Choice { backup, start, .. } = catalog::choose(&list, &primary).map_err(Error::Failed)?;
+
     let details = info(command(&repository, "info", "off"), &backup.selection(), REQUEST_TIME).await?;
     let unreadable = |_| Error::Failed(format!("the manifest of backup {} cannot be read", backup.label));
     catalog::choose(&details, &primary).map(|_| start).map_err(unreadable)
@@ -135,11 +129,14 @@ pub(super) async fn list(command: Command, primary: &Primary) -> Result<Vec<Choi
 fn command(repository: &PgBackRest, verb: &str, console: &str) -> Command {
     let mut command = process::command(NAME);
     command.current_dir("/").arg(format!("--stanza={}", repository.stanza));
-    command.args(repository.config.iter().map(|path| format!("--config={path}")));
+    if let Some(path) = &repository.config {
+        command.arg(format!("--config={path}"));
+    }
+
     command.args(["--log-level-file=off", "--no-log-timestamp", &format!("--log-level-console={console}")]);
     // With a console log, errors are read from it.
-    command
-        .args([if console == "off" { "--log-level-stderr=error" } else { "--log-level-stderr=off" }, verb]);
+    let stderr_level = if console == "off" { "--log-level-stderr=error" } else { "--log-level-stderr=off" };
+    command.args([stderr_level, verb]);
     command
 }
 
@@ -148,8 +145,8 @@ async fn info(mut command: Command, options: &[String], limit: Duration) -> Resu
     let mut job = process::spawn(command.arg("--output=json").args(options))?;
     let stdout = job.0.stdout.take();
     let stderr = job.0.stderr.take();
+
     let read = async {
-        use tokio::io::AsyncReadExt;
         let mut json = String::new();
         let mut errors = String::new();
         let (stdout, stderr) = stdout.zip(stderr).ok_or(std::io::ErrorKind::BrokenPipe)?;
@@ -158,9 +155,22 @@ async fn info(mut command: Command, options: &[String], limit: Duration) -> Resu
         tokio::try_join!(stdout.read_to_string(&mut json), stderr.read_to_string(&mut errors))?;
         std::io::Result::Ok((json, errors))
     };
+
     let result = task_clock::timeout(limit, read).await.unwrap_or_else(|late| Err(late.into()));
     let (json, errors) = result.map_err(|error| Error::Failed(format!("{NAME} info failed: {error}")))?;
     copy::finish(job, NAME, errors).await.map(|()| json)
+}
+
+/// Parses the primary's system identifier, its segment size and its position. `ends` has those of its earlier timelines.
+fn parse_primary(row: &str, timeline: u64, mut ends: Vec<Position>) -> Option<Primary> {
+    let mut fields = row.trim().split('|');
+    // The column is signed.
+    let identity = fields.next()?.parse::<i64>().ok()?.cast_unsigned();
+    let segment_bytes = fields.next()?.parse().ok().filter(|bytes| *bytes > 0)?;
+    let offset = parse_lsn(fields.next()?)?;
+
+    ends.push(Position { timeline, offset });
+    Some(Primary { identity, segment_bytes, ends })
 }
 
 impl Restore<'_> {
@@ -170,6 +180,7 @@ impl Restore<'_> {
         let query =
             format!("SELECT encode(pg_read_binary_file('{name}', 0, {MAX_CATALOG_BYTES}, true), 'base64')");
         copy::query_primary(self.layout, self.host, &["-o", &path.to_string_lossy(), "-c", &query]).await?;
+
         let text = fs::read_to_string(&path).map_err(Error::io("read", &path))?.replace('\n', "");
         let decoded = base64::engine::general_purpose::STANDARD.decode(text);
         decoded.map_err(|error| Error::Failed(format!("cannot read {name} from the primary: {error}")))
@@ -178,38 +189,25 @@ impl Restore<'_> {
     async fn inspect_primary(&self, timeline: u64) -> Result<Primary, Error> {
         const QUERY: &str = "SELECT system_identifier, pg_size_bytes(current_setting('wal_segment_size')), \
             pg_current_wal_lsn() FROM pg_control_system()";
+
         let name = history::file_name(timeline);
         let path = self.scratch.join(&name);
         let text = self.read_from_primary(&format!("pg_wal/{name}")).await?;
         fs::write(&path, text).map_err(Error::io("write", &path))?;
-        let mut ends = history::ancestors(&self.scratch, timeline)?;
+        let ancestors = history::ancestors(&self.scratch, timeline)?;
         remove_file(&path)?;
+
         let row = copy::query_primary(self.layout, self.host, &["-c", QUERY]).await?;
-        let mut fields = row.trim().split('|');
-        let mut parse = || {
-            // The column is signed.
-            let identity = fields.next()?.parse::<i64>().ok()?.cast_unsigned();
-            Some((
-                identity,
-                fields.next()?.parse().ok().filter(|bytes| *bytes > 0)?,
-                parse_lsn(fields.next()?)?,
-            ))
-        };
-        let (identity, segment_bytes, offset) =
-            parse().ok_or_else(|| Error::Failed(format!("psql printed {row:?}")))?;
-        ends.push(Position { timeline, offset });
-        Ok(Primary { identity, segment_bytes, ends })
+        parse_primary(&row, timeline, ancestors).ok_or_else(|| Error::Failed(format!("psql printed {row:?}")))
     }
 
     async fn restore_files(&self, backup: &Backup, report: impl Fn(&str)) -> Result<(), Error> {
         let selection = backup.selection();
         let mut command = command(self.repository, "restore", "detail");
         command.args(&selection).args(RESTORE_OPTIONS).arg(format!("--pg1-path={}", self.target.display()));
-        for tablespace in catalog::tablespaces(
-            &info(self::command(self.repository, "info", "off"), &selection, REQUEST_TIME).await?,
-        )
-        .map_err(Error::Failed)?
-        {
+
+        let details = info(self::command(self.repository, "info", "off"), &selection, REQUEST_TIME).await?;
+        for tablespace in catalog::tablespaces(&details).map_err(Error::Failed)? {
             if !self.layout.external.tablespaces.contains(&tablespace.destination) {
                 return Err(Error::Failed(format!(
                     "backup {} has a tablespace in {}, which the service file does not list",
@@ -220,20 +218,47 @@ impl Restore<'_> {
             let place = external::incoming(&tablespace.destination);
             command.arg(format!("--tablespace-map={}={}", tablespace.oid, place.display()));
         }
+
         let mut job = process::spawn(&mut command)?;
         let mut errors = String::new();
         report("0%");
         copy::read_lines(job.0.stdout.take(), NAME, |line| {
             if let Some(share) = share(line) {
                 report(&format!("{share}%"));
-            } else if let Some((_, error)) =
-                line.split_once("ERROR: ").filter(|_| errors.len() < MAX_LINE_BYTES)
+            } else if errors.len() < MAX_LINE_BYTES
+                && let Some((_, error)) = line.split_once("ERROR: ")
             {
                 errors += &format!("{error}\n");
             }
         })
         .await?;
         copy::finish(job, NAME, errors).await
+    }
+
+    /// Fetches the segments that make the backup consistent, and marks them as archived.
+    async fn fetch_wal(
+        &self,
+        choice: &Choice,
+        segment_bytes: u64,
+        report: impl Fn(&str),
+    ) -> Result<(), Error> {
+        let Choice { backup, start, end } = choice;
+        let wal = self.target.join("pg_wal");
+        let count = (end.offset - start.offset) / segment_bytes;
+
+        for index in 0..count {
+            report(&format!("WAL segment {} of {count}", index + 1));
+            let position = Position { offset: start.offset + index * segment_bytes, ..*start };
+            let name = history::segment_name(position, segment_bytes);
+            if !self.fetch_archived(&name, &wal).await? {
+                let label = &backup.label;
+                return Err(Error::Failed(format!("the archive lacks {name}, which backup {label} needs")));
+            }
+
+            let status = wal.join(format!("archive_status/{name}.done"));
+            fs::write(&status, "").map_err(Error::io("create", &status))?;
+        }
+        Ok(())
     }
 
     /// Copies a file from the archive to a directory. Returns false if the archive lacks it.

@@ -7,6 +7,7 @@ use muster_core::time::Timestamp;
 use serde::Deserialize;
 
 use crate::backup::pgbackrest::THROTTLED;
+use crate::replica::postgres::archive::TIMELINE_DIGITS;
 use crate::replica::postgres::history::segment_name;
 use crate::replica::postgres::pgbackrest::Tablespace;
 use crate::replica::postgres::sql::parse_lsn;
@@ -150,8 +151,10 @@ impl Catalog {
     pub fn segment_bytes(&self) -> u64 {
         let fits = |backup: &Backup, bytes| {
             let start = Position { timeline: 0, offset: parse_lsn(&backup.lsn.start).unwrap_or_default() };
-            backup.archive.start.get(8..) == segment_name(start, bytes).get(8..)
+            backup.archive.start.get(TIMELINE_DIGITS..) == segment_name(start, bytes).get(TIMELINE_DIGITS..)
         };
+
+        // PostgreSQL allows the powers of two from 1 MiB to 1 GiB.
         let mut sizes = std::iter::once(USUAL_SEGMENT_BYTES).chain((20..=30).map(|bits| 1 << bits));
         sizes
             .find(|bytes| self.backups.iter().all(|backup| fits(backup, *bytes)))
@@ -169,21 +172,31 @@ impl Catalog {
     /// How many of the oldest backups are worth trying after `failed`, which was the failure with this number. After two failures,
     /// the damage is probably in a backup on which both depend, so the others up to their full backup are skipped.
     pub fn fallback(&self, failed: &Backup, failures: usize) -> Option<usize> {
-        let earlier = &self.backups[..self.backups.iter().position(|backup| backup.label == failed.label)?];
-        let next = if failures == 1 || failed.kind == Kind::Full {
-            earlier.len().checked_sub(1)
+        let failed_index = self.backups.iter().position(|backup| backup.label == failed.label)?;
+        let earlier = &self.backups[..failed_index];
+
+        let next_index = if failures == 1 || failed.kind == Kind::Full {
+            earlier.len().checked_sub(1)?
         } else {
-            earlier.iter().rposition(|backup| backup.kind == Kind::Full)
+            earlier.iter().rposition(|backup| backup.kind == Kind::Full)?
         };
-        next.map(|index| index + 1)
+        Some(next_index + 1)
     }
 
     /// The backups that remain, so that every time from `since` on and the tested backup can be restored.
     pub fn retained(&self, since: Timestamp, tested: Option<&str>) -> &[Backup] {
         let all = &self.backups;
-        let for_time = all.iter().rposition(|it| it.time() <= since && !it.is_damaged()).unwrap_or(0);
-        let needed = all.iter().take(for_time).position(|it| Some(&*it.label) == tested).unwrap_or(for_time);
-        &all[all.iter().take(needed + 1).rposition(|it| it.kind == Kind::Full).unwrap_or(0)..]
+
+        // A restore to `since` begins with the last intact backup before that time.
+        let for_time =
+            all.iter().rposition(|backup| backup.time() <= since && !backup.is_damaged()).unwrap_or(0);
+        let earlier_tested =
+            all.iter().take(for_time).position(|backup| Some(backup.label.as_str()) == tested);
+        let oldest_needed = earlier_tested.unwrap_or(for_time);
+
+        // That one depends on the backups since its full backup.
+        let full = all.iter().take(oldest_needed + 1).rposition(|backup| backup.kind == Kind::Full);
+        &all[full.unwrap_or(0)..]
     }
 }
 

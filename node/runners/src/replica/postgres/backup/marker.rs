@@ -25,12 +25,15 @@ pub(super) async fn write(primary: &Layout) -> Result<Marker, Error> {
         "SELECT pg_create_restore_point('{name}') AS point, left(pg_walfile_name(pg_current_wal_lsn()), 8) AS timeline, \
          pg_size_bytes(current_setting('wal_segment_size')) AS bytes; SELECT pg_switch_wal()"
     );
+
     let segment = session.rows_within(&query, QUERY_TIME).await?.first().and_then(|row| {
         let timeline = u64::from_str_radix(row.text("timeline"), 16).ok()?;
+        // The position is the end of the record, which can be the start of the next segment.
         let last_byte = Position { timeline, offset: row.lsn("point")?.checked_sub(1)? };
         Some(history::segment_name(last_byte, row.number("bytes").filter(|bytes| *bytes > 0)?))
     });
     let segment = segment.ok_or_else(|| Error::Failed("PostgreSQL returned no position".to_owned()))?;
+
     let queued = primary.wal().join(format!("archive_status/{segment}.ready"));
     let mut count = None;
     let mut since = task_clock::now();

@@ -89,9 +89,13 @@ impl Request {
         };
         let usable = catalog.backups.iter().take(self.usable_backups.unwrap_or(usize::MAX));
         let mut all: Vec<_> = usable.rev().filter(fits).collect();
+        // The sort is stable, so the latest intact backup comes first.
         all.sort_by_key(|backup| backup.is_damaged());
+        if !all.is_empty() {
+            return Ok(all);
+        }
+
         Err(Error::Failed(match (&self.label, catalog.backups.first()) {
-            _ if !all.is_empty() => return Ok(all),
             (Some(label), _) => format!("the repository lacks backup {label}; take a new backup"),
             (None, Some(oldest)) => {
                 format!("the backups begin at {}; choose a later time", UtcTime(oldest.time().0))
@@ -103,13 +107,22 @@ impl Request {
     /// The last segment that the state knows, and that may have a commit before the target.
     fn last_needed_segment(&self) -> Option<&String> {
         let end = self.wal_end.as_ref()?;
-        Some(&end.segment).max(end.missing.as_ref().filter(|_| self.to.is_none_or(|to| to > end.until)))
+        let needs_later_commits = self.to.is_none_or(|to| to > end.until);
+
+        match &end.missing {
+            Some(missing) if needs_later_commits => Some(missing.max(&end.segment)),
+            Some(_) | None => Some(&end.segment),
+        }
     }
 
     /// Checks that a chain whose last segment was archived at `end` reaches the target. Returns [`Plan::gap_error`].
     fn check_end(&self, missing: Option<&str>, end: Timestamp) -> Result<Option<String>, String> {
-        let known = self.wal_end.as_ref().filter(|_| missing.is_none());
-        let end = known.map_or(end, |known| known.until.max(end));
+        // An idle database archives nothing, so a complete chain can reach beyond the time of its last segment.
+        let end = match &self.wal_end {
+            Some(known) if missing.is_none() => known.until.max(end),
+            Some(_) | None => end,
+        };
+
         let shown = UtcTime(end.0);
         let gap = missing.map(|name| {
             let remedy = match self.label {
@@ -118,7 +131,9 @@ impl Request {
             };
             format!("the WAL archive has a gap after {shown}: it lacks {name}; {remedy}")
         });
+
         match (self.to, gap) {
+            // Only the replay shows whether a commit after the target precedes the gap.
             (Some(to), gap) if to <= end => Ok(gap),
             (_, Some(gap)) => Err(gap),
             (Some(_), None) => {
@@ -126,6 +141,31 @@ impl Request {
             }
             (None, None) => Ok(None),
         }
+    }
+}
+
+/// The segment up to which a restore follows the archive.
+struct ArchiveEnd {
+    last: Position,
+    /// The missing history file that keeps it from following a later timeline.
+    lost_history: Option<String>,
+}
+
+impl ArchiveEnd {
+    /// `backup_timeline` is that of the preferred backup, and `bytes` the size of a segment.
+    fn find(request: &Request, listing: &Listing, backup_timeline: u64, bytes: u64) -> Self {
+        // The listing does not show that its last segments are missing, but the marker or the state does (B14).
+        let marked = request.marker.as_ref().and_then(|marker| segment_start(&marker.segment, bytes));
+        let known = request.last_needed_segment().and_then(|name| segment_start(name, bytes));
+        let wanted = marked.or(listing.newest().max(known)).unwrap_or_default();
+        if wanted.timeline <= backup_timeline || listing.histories.contains(&wanted.timeline) {
+            return Self { last: wanted, lost_history: None };
+        }
+
+        // A replay cannot enter a timeline without its history file, so it ends on the latest one that it can reach.
+        let with_history = listing.histories.range(backup_timeline..wanted.timeline).rev();
+        let last = with_history.chain([&backup_timeline]).find_map(|timeline| listing.last(*timeline));
+        Self { last: last.unwrap_or_default(), lost_history: Some(history::file_name(wanted.timeline)) }
     }
 }
 
@@ -141,37 +181,45 @@ impl Plan {
         let bytes = catalog.segment_bytes();
         let timeline_of =
             |backup: &Backup| segment_start(&backup.archive.start, bytes).unwrap_or_default().timeline;
+
         let listing = repository.listing(bytes).await?;
-        let marked = request.marker.as_ref().and_then(|marker| segment_start(&marker.segment, bytes));
-        let known = request.last_needed_segment().and_then(|name| segment_start(name, bytes));
-        let mut last = marked.or(listing.newest().max(known)).unwrap_or_default();
-        let mut lost_history = None;
-        let own = candidates.first().map_or(0, |backup| timeline_of(backup));
-        if last.timeline > own && !listing.histories.contains(&last.timeline) {
-            lost_history = Some(history::file_name(last.timeline));
-            let mut earlier = listing.histories.range(own..last.timeline).rev().chain([&own]);
-            last = earlier.find_map(|timeline| listing.last(*timeline)).unwrap_or_default();
-        }
-        let mut ends = match listing.histories.contains(&last.timeline) {
-            true => repository.history(catalog, last.timeline, work).await?,
-            false => Vec::new(),
+        let backup_timeline = candidates.first().map_or(0, |backup| timeline_of(backup));
+        let ArchiveEnd { last, lost_history } = ArchiveEnd::find(request, &listing, backup_timeline, bytes);
+
+        // The end of each timeline on the way to that segment.
+        let mut ends = if listing.histories.contains(&last.timeline) {
+            repository.history(catalog, last.timeline, work).await?
+        } else {
+            Vec::new()
         };
         ends.push(Position { offset: last.offset.saturating_add(bytes), ..last });
+
         let chain = candidates.iter().find_map(|backup| Chain::of(backup, &listing, &ends, bytes));
-        let Chain { backup, segments, missing } = chain.ok_or_else(|| {
+        let Some(Chain { backup, segments, missing }) = chain else {
             let cause = "the archive lacks the WAL that makes the backup consistent";
-            Error::Failed(format!("{cause}; choose a later time, or take a new backup"))
-        })?;
+            return Err(Error::Failed(format!("{cause}; choose a later time, or take a new backup")));
+        };
         let missing = missing.or(lost_history);
+
+        // A complete chain up to the marker has every commit. Any other chain must be shown to reach the target.
+        let reached_marker = if missing.is_none() { request.marker.as_ref() } else { None };
         let mut gap_error = None;
-        let marker = request.marker.as_ref().filter(|_| missing.is_none());
-        if let Some(name) = missing.as_ref().filter(|_| request.accept_loss) {
-            log_line(format_args!("the WAL archive lacks {name}; the restore ends there at the latest"));
-        } else if let Some(name) = segments.last().filter(|_| marker.is_none() && !request.accept_loss) {
-            let end = repository.archived_at(catalog, name).await?;
+        if request.accept_loss {
+            if let Some(name) = &missing {
+                log_line(format_args!("the WAL archive lacks {name}; the restore ends there at the latest"));
+            }
+        } else if reached_marker.is_none()
+            && let Some(last_segment) = segments.last()
+        {
+            let end = repository.archived_at(catalog, last_segment).await?;
             gap_error = request.check_end(missing.as_deref(), end).map_err(Error::Failed)?;
         }
-        let end = marker.map_or(Target::End, |marker| Target::Marker(marker.name.clone()));
+
+        let target = match (request.to, reached_marker) {
+            (Some(time), _) => Target::Time(time),
+            (None, Some(marker)) => Target::Marker(marker.name.clone()),
+            (None, None) => Target::End,
+        };
         Ok(Self {
             backup: backup.clone(),
             version: catalog.version(),
@@ -179,7 +227,7 @@ impl Plan {
             timeline: last.timeline,
             changes_timeline: last.timeline != timeline_of(backup),
             segments,
-            target: request.to.map_or(end, Target::Time),
+            target,
             gap_error,
         })
     }

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use muster_base::subprocess::{Process, pid_of};
 use muster_core::calendar::UtcTime;
 use nix::sys::signal::{Signal, kill};
-use tokio::process::ChildStderr;
+use tokio::process::{ChildStderr, Command};
 use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
 
 use super::Job;
@@ -72,10 +72,20 @@ impl Log {
     fn take(&mut self, line: &str) {
         let Some((level, text)) = line.split_once(": ") else { return };
         let text = text.trim();
-        self.is_consistent |= text.starts_with("consistent recovery state reached");
-        self.is_ready |= text == "database system is ready to accept connections";
-        self.lacks_target |= text == "recovery ended before configured recovery target was reached";
-        self.creates_tablespace |= level == "CONTEXT" && text.contains("Tablespace/CREATE");
+
+        if text.starts_with("consistent recovery state reached") {
+            self.is_consistent = true;
+        }
+        if text == "database system is ready to accept connections" {
+            self.is_ready = true;
+        }
+        if text == "recovery ended before configured recovery target was reached" {
+            self.lacks_target = true;
+        }
+        if level == "CONTEXT" && text.contains("Tablespace/CREATE") {
+            self.creates_tablespace = true;
+        }
+
         if let Some(name) = text.strip_prefix("restored log file \"").and_then(|rest| rest.split('"').next())
         {
             self.segment = name.max(&self.segment).to_owned();
@@ -124,14 +134,22 @@ async fn inherited_settings(layout: &Layout) -> Result<Vec<String>, Error> {
         let mut all = layout.spec.settings.parameters.iter();
         all.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.as_str())
     };
-    let setting = |(name, label)| {
-        let value = declared(name).filter(|value| value.parse().ok() >= control.number(label).ok());
-        format!("{name}={}", value.unwrap_or(control.text(label)))
-    };
+
+    let mut settings = Vec::new();
+    for (name, label) in INHERITED {
+        // A Boolean is `None` on both sides, so its declared value applies.
+        let value = match declared(name) {
+            Some(value) if value.parse().ok() >= control.number(label).ok() => value,
+            Some(_) | None => control.text(label),
+        };
+        settings.push(format!("{name}={value}"));
+    }
+
     // An extension can have its own kinds of WAL records.
-    let libraries =
-        declared("shared_preload_libraries").map(|list| format!("shared_preload_libraries={list}"));
-    Ok(INHERITED.map(setting).into_iter().chain(libraries).collect())
+    if let Some(libraries) = declared("shared_preload_libraries") {
+        settings.push(format!("shared_preload_libraries={libraries}"));
+    }
+    Ok(settings)
 }
 
 /// Fetches a segment of the plan, and repeats a throttled request.
@@ -151,78 +169,107 @@ fn restore_command() -> String {
 }
 
 fn recovery_settings(plan: &Plan, target: &Target) -> Vec<String> {
-    let action = if matches!(target, Target::Before(_)) { "shutdown" } else { "promote" };
+    let stops_before = matches!(target, Target::Before(_));
+    let action = if stops_before { "shutdown" } else { "promote" };
     let timeline = if plan.changes_timeline { plan.timeline.to_string() } else { "current".to_owned() };
-    let mut all = vec![
+    let mut settings = vec![
         format!("restore_command={}", restore_command()),
         format!("recovery_target_timeline={timeline}"),
         format!("recovery_target_action={action}"),
-        format!("recovery_target_inclusive={}", !matches!(target, Target::Before(_))),
+        format!("recovery_target_inclusive={}", !stops_before),
     ];
-    all.extend(match target {
-        Target::End => None,
-        Target::Consistent => Some("recovery_target=immediate".to_owned()),
-        Target::Marker(name) => Some(format!("recovery_target_name={name}")),
-        // The whole millisecond is included, so that the reported time of a commit restores that commit.
+
+    match target {
+        Target::End => {}
+        Target::Consistent => settings.push("recovery_target=immediate".to_owned()),
+        Target::Marker(name) => settings.push(format!("recovery_target_name={name}")),
         Target::Time(time) => {
-            Some(format!("recovery_target_time={}", UtcTime(time.0)).replace('Z', "999+00"))
+            // The whole millisecond is included, so that the reported time of a commit restores that commit.
+            let last_microsecond = UtcTime(time.0).to_string().replace('Z', "999+00");
+            settings.push(format!("recovery_target_time={last_microsecond}"));
         }
-        Target::Before(time) => Some(format!("recovery_target_time={time}")),
-        Target::Transaction(id) => Some(format!("recovery_target_xid={id}")),
-    });
-    all
+        Target::Before(time) => settings.push(format!("recovery_target_time={time}")),
+        Target::Transaction(id) => settings.push(format!("recovery_target_xid={id}")),
+    }
+    settings
+}
+
+/// Writes the files that the server needs, and returns the command that starts it. All settings are arguments.
+async fn prepare_command(layout: &Layout, plan: &Plan, target: &Target) -> Result<Command, Error> {
+    let empty_file = layout.state.join("postgresql.conf");
+    let segments_file = layout.state.join("segments");
+    replace_file(&empty_file, "")?;
+    replace_file(&segments_file, &plan.segments.join("\n"))?;
+    replace_file(&config::hba_path(layout), &format!("local all \"{}\" peer\n", layout.user))?;
+    replace_file(&layout.data.join("recovery.signal"), "")?;
+
+    server::create_socket_dir(layout)?;
+    lock_file::release_socket(&layout.socket_in(&layout.socket_dir)).await;
+
+    let mut settings = vec![
+        format!("hba_file={}", config::hba_path(layout).display()),
+        format!("ident_file={}", empty_file.display()),
+        format!("unix_socket_directories=\"{}\"", layout.socket_dir.display()),
+        format!("port={}", layout.spec.port),
+    ];
+    settings.extend(SETTINGS.map(str::to_owned));
+    settings.extend(recovery_settings(plan, target));
+    settings.extend(inherited_settings(layout).await?);
+    if plan.version.is_some_and(|version| version >= 17) {
+        settings.push("event_triggers=off".to_owned());
+    }
+
+    let mut command = tools::postgres(layout, &empty_file);
+    command.args(settings.iter().map(|setting| format!("--{setting}")));
+    command.env("MUSTER_SEGMENTS", segments_file);
+    Ok(command)
 }
 
 impl PrivateServer {
     /// Starts the server, and waits until it accepts connections or has exited.
     pub async fn replay(job: &Job<'_>, layout: &Layout, plan: &Plan, target: &Target) -> Result<Self, Error> {
-        let [empty, segments] = ["postgresql.conf", "segments"].map(|name| layout.state.join(name));
-        replace_file(&empty, "")?;
-        replace_file(&segments, &plan.segments.join("\n"))?;
-        replace_file(&config::hba_path(layout), &format!("local all \"{}\" peer\n", layout.user))?;
-        replace_file(&layout.data.join("recovery.signal"), "")?;
-        server::create_socket_dir(layout)?;
-        lock_file::release_socket(&layout.socket_in(&layout.socket_dir)).await;
-        let mut settings = vec![
-            format!("hba_file={}", config::hba_path(layout).display()),
-            format!("ident_file={}", empty.display()),
-            format!("unix_socket_directories=\"{}\"", layout.socket_dir.display()),
-            format!("port={}", layout.spec.port),
-        ];
-        settings.extend(SETTINGS.map(str::to_owned).into_iter().chain(recovery_settings(plan, target)));
-        settings.extend(inherited_settings(layout).await?);
-        settings.extend((plan.version >= Some(17)).then(|| "event_triggers=off".to_owned()));
-        let mut command = tools::postgres(layout, &empty);
-        command.args(settings.iter().map(|setting| format!("--{setting}"))).env("MUSTER_SEGMENTS", segments);
+        let mut command = prepare_command(layout, plan, target).await?;
         job.repository.0.configure(&mut command);
 
         // The record of a CREATE TABLESPACE names the directory of the running database. The server must fail to link to it.
         let links = layout.data.join("pg_tblspc");
         let set_mode =
             |mode| fs::set_permissions(&links, mode).map_err(Error::io("change the mode of", &links));
-        let mode = fs::metadata(&links).map_err(Error::io("read", &links))?.permissions();
+        let original_mode = fs::metadata(&links).map_err(Error::io("read", &links))?.permissions();
         set_mode(fs::Permissions::from_mode(0o500))?;
+
         let mut process = process::spawn(&mut command)?;
         let output =
             process.0.stderr.take().ok_or_else(|| Error::Failed("postgres has no output".to_owned()))?;
         let codec = AnyDelimiterCodec::new_with_max_length(b"\n".to_vec(), Vec::new(), 64 * MAX_LINE_BYTES);
         let mut this = Self { process, lines: FramedRead::new(output, codec), log: Log::default() };
+
         while !this.log.is_ready && this.read_line().await? {
             let fetched = plan.segments.partition_point(|name| *name <= this.log.segment);
             job.report(format!("replaying the WAL: segment {} of {}", fetched.max(1), plan.segments.len()));
         }
-        set_mode(mode).map(|()| this)
+
+        set_mode(original_mode)?;
+        Ok(this)
     }
 
     /// Returns false once all processes of the server have exited.
     async fn read_line(&mut self) -> Result<bool, Error> {
-        let seconds = COPY_SILENCE.as_secs();
-        let silent =
-            |_| Error::Failed(format!("the replay has made no progress for {seconds} s; check the store"));
-        let line = timeout(COPY_SILENCE, self.lines.next()).await.map_err(silent)?.transpose();
-        let line =
-            line.map_err(|error| Error::Failed(format!("cannot read the log of the replay: {error}")))?;
-        Ok(line.map(|line| self.log.take(&String::from_utf8_lossy(&line))).is_some())
+        let Ok(next) = timeout(COPY_SILENCE, self.lines.next()).await else {
+            let seconds = COPY_SILENCE.as_secs();
+            return Err(Error::Failed(format!(
+                "the replay has made no progress for {seconds} s; check the store"
+            )));
+        };
+
+        match next {
+            Some(Ok(line)) => {
+                self.log.take(&String::from_utf8_lossy(&line));
+                Ok(true)
+            }
+            Some(Err(error)) => Err(Error::Failed(format!("cannot read the log of the replay: {error}"))),
+            None => Ok(false),
+        }
     }
 
     /// Shuts the server down cleanly.
@@ -230,6 +277,7 @@ impl PrivateServer {
         if let Some(pid) = pid_of(&self.process.0) {
             let _already_gone = kill(pid, Signal::SIGINT);
         }
+
         let exit = async {
             while self.read_line().await.unwrap_or(false) {}
             self.process.0.wait().await

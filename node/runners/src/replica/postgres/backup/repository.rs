@@ -53,8 +53,9 @@ async fn request(command: &mut Command) -> Result<String, Error> {
             REQUEST_TIME.as_secs()
         ))
     })?;
-    let [stdout, stderr] =
-        [ended.stdout, ended.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+
+    let stdout = String::from_utf8_lossy(&ended.stdout).into_owned();
+    let stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
     pgbackrest::success(Output { status, stdout, stderr })
 }
 
@@ -62,10 +63,13 @@ async fn request(command: &mut Command) -> Result<String, Error> {
 async fn transfer(command: &mut Command, report: impl Fn(u8)) -> Result<(), Error> {
     command.args(["--log-level-console=detail", "--log-level-stderr=off"]);
     let mut job = process::spawn(command)?;
+
     let mut errors = String::new();
     report(0);
     copy::read_lines(job.0.stdout.take(), PROGRAM, |line| {
-        if let Some((_, error)) = line.split_once("ERROR: ").filter(|_| errors.len() < MAX_LINE_BYTES) {
+        if errors.len() < MAX_LINE_BYTES
+            && let Some((_, error)) = line.split_once("ERROR: ")
+        {
             errors += &format!("{error}\n");
         } else if let Some(share) = share(line) {
             report(share);
@@ -84,8 +88,13 @@ impl Repository {
     pub async fn catalog(&self, label: Option<&str>) -> Result<Catalog, Error> {
         retry_throttled(|| async {
             let mut command = self.0.command("info");
-            command.arg("--output=json").args(label.map(|label| format!("--set={label}")));
-            Catalog::parse(&request(&mut command).await?).map_err(Error::Failed)
+            command.arg("--output=json");
+            if let Some(label) = label {
+                command.arg(format!("--set={label}"));
+            }
+
+            let json = request(&mut command).await?;
+            Catalog::parse(&json).map_err(Error::Failed)
         })
         .await
     }
@@ -108,8 +117,10 @@ impl Repository {
     ) -> Result<Vec<Position>, Error> {
         let name = history::file_name(timeline);
         let source = format!("archive/{STANZA}/{}/{name}", catalog.archive_id());
+        let content = self.request("repo-get", &[&source]).await?;
+
         let path = directory.join(name);
-        fs::write(&path, self.request("repo-get", &[&source]).await?).map_err(Error::io("write", &path))?;
+        fs::write(&path, content).map_err(Error::io("write", &path))?;
         history::ancestors(directory, timeline)
     }
 
@@ -123,6 +134,7 @@ impl Repository {
             format!("--pg1-user={}", primary.user),
             format!("--process-max={}", processes().div_ceil(2)),
         ]);
+
         let version = tools::program_version(primary).await?;
         transfer(command.env("PGOPTIONS", tools::without_timeouts(version)), report).await
     }
@@ -152,8 +164,9 @@ impl Repository {
             path_option("spool-path", &target.state),
             format!("--process-max={}", processes()),
         ]);
-        command
-            .args(tablespaces.iter().map(|(oid, path)| path_option(&format!("tablespace-map={oid}"), path)));
+        for (oid, path) in tablespaces {
+            command.arg(path_option(&format!("tablespace-map={oid}"), path));
+        }
         transfer(&mut command, report).await
     }
 
@@ -162,9 +175,11 @@ impl Repository {
         let directory = format!("archive/{STANZA}/{}/{segment:.16}", catalog.archive_id());
         let json =
             self.request("repo-ls", &["--output=json", &format!("--filter=^{segment}-"), &directory]).await?;
+
         let files: BTreeMap<String, serde_json::Value> = serde_json::from_str(&json).unwrap_or_default();
-        let seconds = files.values().find_map(|file| file["time"].as_u64());
-        let time = seconds.map(|seconds| Timestamp(seconds.saturating_add(1).saturating_mul(1000)));
-        time.ok_or_else(|| Error::Failed(format!("the archive no longer lists {segment}; try again")))
+        let Some(seconds) = files.values().find_map(|file| file["time"].as_u64()) else {
+            return Err(Error::Failed(format!("the archive no longer lists {segment}; try again")));
+        };
+        Ok(Timestamp(seconds.saturating_add(1).saturating_mul(1000)))
     }
 }

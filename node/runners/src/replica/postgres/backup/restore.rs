@@ -74,6 +74,7 @@ impl<'a> Restore<'a> {
     pub async fn check(&self) -> Result<u32, Error> {
         let plan = self.plan;
         let version = self.check_programs().await?;
+
         let wal_bytes = plan.segment_bytes.saturating_mul(plan.segments.len() as u64).min(MAX_WAL_BYTES);
         match self.staging.lack_of_space(plan.backup.bytes().saturating_add(wal_bytes)) {
             Some(problem) => Err(Error::Full(problem)),
@@ -99,6 +100,7 @@ impl<'a> Restore<'a> {
             self.finish_files(version, is_copy).map(|()| point)
         };
         let result = self.staging.watch_space(work).await;
+
         if self.layout.socket_dir != self.layout.state {
             let _is_absent = fs::remove_dir_all(&self.layout.socket_dir);
         }
@@ -115,14 +117,19 @@ impl<'a> Restore<'a> {
                  restore with --as"
             )));
         }
+
         let output =
             process::run(tools::tool(&self.layout, "postgres").arg("--version"), tools::QUICK_TIME).await?;
-        match output.stdout.split_whitespace().nth(2).filter(|release| UNSAFE_RELEASES.contains(release)) {
-            None => Ok(version),
-            Some(release) => Err(Error::Failed(format!(
+        // The output begins with `postgres (PostgreSQL) RELEASE`.
+        if let Some(release) = output.stdout.split_whitespace().nth(2)
+            && UNSAFE_RELEASES.contains(&release)
+        {
+            return Err(Error::Failed(format!(
                 "PostgreSQL {release} in {bin} cannot replay WAL safely beside a running database; install 13.5 or later"
-            ))),
+            )));
         }
+
+        Ok(version)
     }
 
     async fn restore_files(&self) -> Result<(), Error> {
@@ -131,6 +138,7 @@ impl<'a> Restore<'a> {
         let details = job.repository.catalog(Some(label)).await?.backups.pop();
         let details =
             details.ok_or_else(|| Error::Failed(format!("backup {label} has expired; try again")))?;
+
         let mut places = BTreeMap::new();
         for tablespace in details.tablespace.iter().flatten() {
             let directory = directory_for(tablespace, &layout.external.tablespaces).ok_or_else(|| {
@@ -141,17 +149,21 @@ impl<'a> Restore<'a> {
             })?;
             places.insert(tablespace.oid, self.staging.tablespace(directory));
         }
+
         let report = |share| job.report(format!("restoring backup {label}: {share}%"));
         job.repository.restore(label, layout, &places, report).await?;
+
         // With a map, the server would link to the original locations.
         for name in ["tablespace_map", "standby.signal"] {
             remove_file(&layout.data.join(name))?;
         }
+
         let name = history::file_name(self.plan.timeline);
         if layout.state.join(&name).exists() {
             let path = layout.wal().join(&name);
             fs::copy(layout.state.join(name), &path).map_err(Error::io("create", &path))?;
         }
+
         move_if_present(OVERRIDES, &layout.data, &layout.state)
     }
 
@@ -162,29 +174,40 @@ impl<'a> Restore<'a> {
     /// Returns a server that accepts connections.
     async fn reach_target(&self) -> Result<PrivateServer, Error> {
         let plan = self.plan;
-        let is_timed = matches!(self.plan.target, Target::Time(_));
-        let mut server = self.replay(&plan.target).await?;
+        let is_timed = matches!(plan.target, Target::Time(_));
         let mut target = &plan.target;
+        let mut server = self.replay(target).await?;
+
         // PostgreSQL recognises a time only by a later commit.
         if is_timed && server.log.lacks_target {
             if let Some(error) = &plan.gap_error {
                 return Err(Error::Failed(error.clone()));
             }
+
             target = &Target::End;
-            let earlier = server.log.last_commit.take();
+            let earlier_commit = server.log.last_commit.take();
             server = self.replay(target).await?;
-            server.log.last_commit = server.log.last_commit.take().or(earlier);
+            if server.log.last_commit.is_none() {
+                server.log.last_commit = earlier_commit;
+            }
         }
+
         if !server.log.is_ready {
             return Err(server.log.failure());
-        } else if *target == Target::End && plan.segments.last() != Some(&server.log.segment) {
+        }
+
+        // Without a target, PostgreSQL takes an invalid record for the end of the WAL.
+        if *target == Target::End && plan.segments.last() != Some(&server.log.segment) {
             let cause = format!("segment {} of the WAL archive is damaged", server.log.segment);
             return Err(Error::Failed(format!("{cause}; choose an earlier time with --to")));
-        } else if is_timed && !self.query(HALF_DROPPED).await?.is_empty() {
+        }
+
+        if is_timed && !self.query(HALF_DROPPED).await?.is_empty() {
             let last_commit = server.log.last_commit.take();
             server.stop().await?;
             return self.repeat_until(last_commit).await;
         }
+
         Ok(server)
     }
 
@@ -193,14 +216,17 @@ impl<'a> Restore<'a> {
     async fn repeat_until(&self, last_commit: Option<String>) -> Result<PrivateServer, Error> {
         log_line("the replay has ended within a DROP DATABASE; restoring again, up to the commit before it");
         self.fetch().await?;
+
         let mut target = Target::Consistent;
         if let Some(time) = last_commit {
+            // A replay that stops before that commit logs the ID of its transaction.
             let stopped = self.replay(&Target::Before(time)).await?;
             let id = stopped.log.next_transaction.ok_or_else(|| stopped.log.failure())?;
             if stopped.log.is_consistent {
                 target = Target::Transaction(id);
             }
         }
+
         let server = self.replay(&target).await?;
         if server.log.is_ready { Ok(server) } else { Err(server.log.failure()) }
     }
@@ -222,6 +248,7 @@ impl<'a> Restore<'a> {
             // Without its slot, dropping a subscription does not affect the publisher either.
             sql += "UPDATE pg_subscription SET subenabled = false, subslotname = NULL;";
         }
+
         let time = last_commit.map_or("NULL".to_owned(), escape_literal);
         sql += &format!("SELECT floor(extract(epoch FROM {time}::timestamptz) * 1000)::bigint AS point");
         let point = self.query(&sql).await?.pop().and_then(|row| row.number("point"));
@@ -230,6 +257,7 @@ impl<'a> Restore<'a> {
 
     fn finish_files(&self, version: u32, is_copy: bool) -> Result<(), Error> {
         let Layout { data, state, .. } = &self.layout;
+
         // The server could not remove the link of a tablespace that it has dropped.
         for (link, _) in external::tablespace_links(data)? {
             if external::entries(&link, version)?.is_empty() {
@@ -239,6 +267,7 @@ impl<'a> Restore<'a> {
         for name in ["postmaster.opts", "backup_label.old"] {
             remove_file(&data.join(name))?;
         }
+
         if is_copy && let Ok(overrides) = fs::read(state.join(OVERRIDES)) {
             let path = state.join(OVERRIDES);
             fs::write(&path, without_worker_limit(&overrides)).map_err(Error::io("write", &path))?;

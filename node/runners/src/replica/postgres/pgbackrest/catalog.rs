@@ -109,13 +109,17 @@ fn parse(json: &str) -> Result<Stanza, String> {
 /// The latest usable backup, or the reason why there is none.
 pub(super) fn choose(json: &str, primary: &Primary) -> Result<Choice, String> {
     let stanza = parse(json)?;
-    let mut verdicts = stanza.backup.iter().rev().map(|backup| {
-        examine(backup, &stanza.db, primary)
-            .map_err(|reason| format!("the latest backup, {}, {reason}", backup.label))
-    });
-    let status = stanza.status.message.lines().next().unwrap_or_default();
-    let latest = verdicts.next().ok_or_else(|| format!("the repository has no backup ({status})"))?;
-    latest.or_else(|reason| verdicts.find_map(Result::ok).ok_or(reason))
+    let Some((latest, earlier)) = stanza.backup.split_last() else {
+        let status = stanza.status.message.lines().next().unwrap_or_default();
+        return Err(format!("the repository has no backup ({status})"));
+    };
+
+    let reason = match examine(latest, &stanza.db, primary) {
+        Ok(choice) => return Ok(choice),
+        Err(reason) => reason,
+    };
+    let fallback = earlier.iter().rev().find_map(|backup| examine(backup, &stanza.db, primary).ok());
+    fallback.ok_or_else(|| format!("the latest backup, {}, {reason}", latest.label))
 }
 
 /// All backups on the primary's history. Those with invalid pages count, because another backup would have them too.
@@ -128,30 +132,38 @@ pub(super) fn list(json: &str, primary: &Primary) -> Result<Vec<Choice>, String>
             status.message.lines().next().unwrap_or_default()
         ));
     }
-    Ok(backup
-        .into_iter()
-        .filter_map(|backup| examine(&Backup { error: None, ..backup }, &db, primary).ok())
-        .collect())
+
+    let as_intact = backup.into_iter().map(|backup| Backup { error: None, ..backup });
+    Ok(as_intact.filter_map(|backup| examine(&backup, &db, primary).ok()).collect())
 }
 
 fn examine(backup: &Backup, systems: &[System], primary: &Primary) -> Result<Choice, &'static str> {
     let is_own = |system: &System| {
-        (system.id, system.repository, system.identity)
-            == (backup.database.id, backup.database.repository, primary.identity)
+        system.id == backup.database.id
+            && system.repository == backup.database.repository
+            && system.identity == primary.identity
     };
     if !systems.iter().any(is_own) {
         return Err("belongs to another database system");
-    } else if backup.error == Some(true) {
+    }
+    if backup.error == Some(true) {
         return Err("has pages with invalid checksums");
     }
-    let read = |name: &Option<String>| segment_start(name.as_ref()?, primary.segment_bytes);
-    let (start, last) =
-        read(&backup.archive.start).zip(read(&backup.archive.stop)).ok_or("was taken offline")?;
+
+    let position_of = |name: &Option<String>| {
+        name.as_ref().and_then(|name| segment_start(name, primary.segment_bytes)).ok_or("was taken offline")
+    };
+    let start = position_of(&backup.archive.start)?;
+    let last = position_of(&backup.archive.stop)?;
     let end = Position { offset: last.offset.saturating_add(primary.segment_bytes), ..last };
-    let covers = |known: &Position| known.timeline == end.timeline && known.offset >= end.offset;
-    if start.timeline != end.timeline || start.offset >= end.offset || !primary.ends.iter().any(covers) {
+
+    let is_on_one_timeline = start.timeline == end.timeline && start.offset < end.offset;
+    let is_in_history =
+        primary.ends.iter().any(|known| known.timeline == end.timeline && known.offset >= end.offset);
+    if !is_on_one_timeline || !is_in_history {
         return Err("is on a timeline that the primary has not followed");
     }
+
     Ok(Choice { backup: backup.clone(), start, end })
 }
 
@@ -163,7 +175,9 @@ pub(super) fn tablespaces(json: &str) -> Result<Vec<Tablespace>, String> {
 
 /// The whole percentage in a line such as `DETAIL: restore file /db/base/1/2 (8KB, 12.34%) checksum 1a`.
 pub(in super::super) fn share(line: &str) -> Option<u8> {
-    let number = line.split_once(" file ")?.1.rsplit_once("%)")?.0.rsplit_once(' ')?.1;
+    let (_, details) = line.split_once(" file ")?;
+    let (before_percent, _) = details.rsplit_once("%)")?;
+    let (_, number) = before_percent.rsplit_once(' ')?;
     number.split('.').next()?.parse().ok()
 }
 

@@ -39,11 +39,11 @@ pub(super) fn mark_inherited(wal: &Path, end: Position, segment_bytes: u64) -> R
             && name.bytes().all(|byte| byte.is_ascii_hexdigit())
             && name[TIMELINE_DIGITS..] < current[TIMELINE_DIGITS..]
     };
+
     let entries = fs::read_dir(wal).map_err(Error::io("read", wal))?.flatten();
     for name in entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(is_earlier) {
-        let [ready, done] =
-            ["ready", "done"].map(|suffix| wal.join(format!("archive_status/{name}.{suffix}")));
-        if !done.exists() && !ready.exists() {
+        let done = wal.join(format!("archive_status/{name}.done"));
+        if !done.exists() && !is_queued(wal, &name) {
             fs::write(&done, "").map_err(Error::io("create", &done))?;
         }
     }
@@ -59,9 +59,11 @@ async fn keep_partial_segment(wal: PathBuf, name: String) -> Result<(), Error> {
     if !partial.exists() {
         return Ok(());
     }
+
     tokio::fs::copy(&partial, &copy).await.map_err(Error::io("copy", &partial))?;
     let file = tokio::fs::File::open(&copy).await.map_err(Error::io("read", &copy))?;
     file.sync_all().await.map_err(Error::io("write", &copy))?;
+
     write_durably(&wal.join(format!("archive_status/{name}.done")), b"")?;
     fs::rename(&copy, wal.join(name)).map_err(Error::io("rename", &copy))
 }

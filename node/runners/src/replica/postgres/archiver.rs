@@ -59,10 +59,16 @@ pub(super) struct Shutdown {
 impl Shutdown {
     /// Records the backlog after the checkpoint, and returns whether the archiver's time is up.
     fn is_due(&mut self, files: usize, can_hand_over: bool, now: Instant) -> bool {
-        let ended = *self.checkpoint_ended.get_or_insert(now);
-        self.progress.take_if(|(before, _)| *before != files);
-        let (_, since) = *self.progress.get_or_insert((files, now));
-        now >= if can_hand_over { ended + HANDOVER_TIME } else { since + STALL_TIME }
+        let checkpoint_ended = *self.checkpoint_ended.get_or_insert(now);
+        let unchanged_since = match self.progress {
+            Some((before, since)) if before == files => since,
+            Some(_) | None => now,
+        };
+        self.progress = Some((files, unchanged_since));
+
+        let deadline =
+            if can_hand_over { checkpoint_ended + HANDOVER_TIME } else { unchanged_since + STALL_TIME };
+        now >= deadline
     }
 }
 
@@ -83,16 +89,24 @@ impl Backlog {
     }
 
     fn of(statuses: &[String]) -> Self {
-        let with = |suffix: &'static str| statuses.iter().filter_map(move |name| name.strip_suffix(suffix));
-        let [ready, done] = [".ready", ".done"].map(|suffix| {
-            let segments = with(suffix).filter(|name| !name.contains('.'));
+        let files_with =
+            |suffix: &'static str| statuses.iter().filter_map(move |name| name.strip_suffix(suffix));
+        // All other files have a dot in their names. Without the timeline, the names are in the order of the WAL.
+        let segments_with = |suffix: &'static str| {
+            let segments = files_with(suffix).filter(|name| !name.contains('.'));
             segments.filter_map(|name| name.get(TIMELINE_DIGITS..)).collect::<BTreeSet<_>>()
-        });
+        };
+        let ready = segments_with(".ready");
+        let done = segments_with(".done");
+
+        let oldest = ready.first();
+        let is_overtaken =
+            oldest.is_some_and(|oldest| done.difference(&ready).any(|archived| archived > oldest));
         Self {
-            files: with(".ready").map(str::to_owned).collect(),
+            files: files_with(".ready").map(str::to_owned).collect(),
             segments: ready.len(),
-            start: ready.first().copied().map(str::to_owned),
-            is_overtaken: ready.first().is_some_and(|oldest| done.difference(&ready).any(|it| it > oldest)),
+            start: oldest.copied().map(str::to_owned),
+            is_overtaken,
         }
     }
 
@@ -111,6 +125,7 @@ impl Postgres {
             "SELECT kept / pg_size_bytes(current_setting('wal_segment_size')) AS segments \
              FROM pg_size_bytes(current_setting('wal_keep_size')) kept WHERE kept >> 20 <> {ALL_WAL_MB}"
         );
+
         let rows = self.session.rows(&query).await.unwrap_or_default();
         if let Some(kept) = rows.first().and_then(|row| row.number::<usize>("segments")) {
             self.archiver.max_segments = kept / 2;
@@ -133,17 +148,25 @@ impl Postgres {
         directive: &Directive,
         ancestors: &[Position],
     ) -> Option<String> {
-        let fork = *ancestors.last().filter(|_| self.layout.spec.archive.is_some())?;
+        let has_archive = self.layout.spec.archive.is_some();
+        if !has_archive {
+            return None;
+        }
+        let fork = *ancestors.last()?;
+
         // Adopted data may have had another archive.
         let is_first = matches!(directive.order, Order::Lead { is_first: true, .. });
         let recorded = if is_first { None } else { self.recorded_backlog(fork.timeline).await };
+
+        // Without a record, the archive needs the last inherited segment if this copy has it, or else that of the fork.
         let segment_bytes = self.running.segment_bytes;
-        let name = history::segments(ancestors, 0, segment_bytes)
-            .next_back()
-            .map(|last| history::segment_name(last, segment_bytes))
-            .filter(|last| !is_first && self.layout.wal().join(last).exists())
-            .unwrap_or_else(|| history::segment_name(fork, segment_bytes));
-        let required = recorded.as_deref().unwrap_or(&name[TIMELINE_DIGITS..]);
+        let last_inherited = history::segments(ancestors, 0, segment_bytes).next_back();
+        let first_needed = match last_inherited.map(|last| history::segment_name(last, segment_bytes)) {
+            Some(last) if !is_first && self.layout.wal().join(&last).exists() => last,
+            Some(_) | None => history::segment_name(fork, segment_bytes),
+        };
+
+        let required = recorded.as_deref().unwrap_or(&first_needed[TIMELINE_DIGITS..]);
         self.archiver.required = Some((directive.timeline, required.to_owned()));
         recorded
     }
@@ -152,13 +175,16 @@ impl Postgres {
     pub(super) async fn record_backlog(&mut self) {
         let Some((timeline, required)) = self.archiver.required.take() else { return };
         let start = if self.archiver.keeps_all_wal {
-            Some(required)
+            // The archive may still lack inherited segments, which are not in the queue.
+            required
         } else {
-            Backlog::read(&self.layout.wal()).start.map(|start| start.max(required))
+            let Some(first_queued) = Backlog::read(&self.layout.wal()).start else { return };
+            first_queued.max(required)
         };
-        let Some(start) = start.filter(|_| self.server.is_started() && self.expects_successor()) else {
+        if !self.server.is_started() || !self.expects_successor() {
             return;
-        };
+        }
+
         let value = escape_literal(&format!("{timeline}:{start}"));
         let statement = format!(
             "SET LOCAL lock_timeout = '500ms'; ALTER ROLE {REPLICATION_ROLE} SET {BACKLOG_SETTING} = {value}"
@@ -174,15 +200,16 @@ impl Postgres {
     pub(super) async fn suspend_archiving(&mut self) -> Result<(), Error> {
         let backlog = Backlog::read(&self.layout.wal());
         let limit = self.archiver.max_segments.checked_sub(SHUTDOWN_SEGMENTS);
-        if !self.server.is_started()
-            || backlog.files.len() > backlog.segments
-            || !limit.is_some_and(|limit| backlog.can_hand_over(limit))
-        {
+        let can_hand_over = limit.is_some_and(|limit| backlog.can_hand_over(limit));
+        let has_other_files = backlog.files.len() > backlog.segments;
+        if !self.server.is_started() || has_other_files || !can_hand_over {
             return Ok(());
         }
+
         log_line(
             "leaving the last WAL segment to the next primary; PostgreSQL may warn that archiving is not configured",
         );
+
         // The file is generated again at the next start.
         let path = self.config_path();
         let file = fs::OpenOptions::new().append(true).open(&path);
@@ -190,19 +217,19 @@ impl Postgres {
             .map_err(Error::io("write", &path))?;
         self.settings.invalidate();
         self.running.shutdown.is_interrupted = true;
+
         self.session.rows("SELECT pg_reload_conf()").await?;
         self.session.ping().await
     }
 
     /// Whether this WAL will have another primary. It has none after the end of the service, or a major upgrade.
     fn expects_successor(&self) -> bool {
-        let continues = |directive: &Directive| {
-            directive.is_wanted && !directive.upgrade.as_ref().is_some_and(|order| order.task.stops_server())
-        };
-        self.archiver
-            .directives
-            .as_ref()
-            .is_some_and(|latest| latest.borrow().as_ref().is_some_and(continues))
+        let Some(directives) = &self.archiver.directives else { return false };
+        let latest = directives.borrow();
+        let Some(directive) = latest.as_ref() else { return false };
+
+        let stops_for_upgrade = directive.upgrade.as_ref().is_some_and(|order| order.task.stops_server());
+        directive.is_wanted && !stops_for_upgrade
     }
 
     /// Ends the archiver when its time is up. It is called repeatedly during a shutdown.
@@ -211,11 +238,14 @@ impl Postgres {
             return;
         }
         let Some((archiver, _)) = self.processes("archiver").pop() else { return };
+
+        // Its time begins when the shutdown checkpoint has ended.
         if self.running.shutdown.checkpoint_ended.is_none()
             && !ControlData::read(&self.layout).await.is_ok_and(|control| control.state() == "shut down")
         {
             return;
         }
+
         let backlog = Backlog::read(&self.layout.wal());
         let can_hand_over = backlog.can_hand_over(self.archiver.max_segments);
         if self.running.shutdown.is_due(backlog.files.len(), can_hand_over, task_clock::now()) {
@@ -229,9 +259,11 @@ impl Postgres {
     /// Dequeues the files that the next primary archives. If this copy were promoted later, it would archive them again, which
     /// many commands refuse.
     pub(super) fn hand_over_backlog(&mut self) {
-        if !std::mem::take(&mut self.running.shutdown).is_interrupted {
+        let shutdown = std::mem::take(&mut self.running.shutdown);
+        if !shutdown.is_interrupted {
             return;
         }
+
         let wal = self.layout.wal();
         let backlog = Backlog::read(&wal);
         if !backlog.can_hand_over(self.archiver.max_segments) {
@@ -241,6 +273,7 @@ impl Postgres {
                 wal.display()
             ));
         }
+
         log_line(format_args!(
             "WAL segments that are left to the next primary's archiver: {}",
             backlog.segments

@@ -48,15 +48,18 @@ pub(super) fn open(
     let excluded: String = ends.map(|name| format!("|{name}")).collect();
     let missing: String = primary.missing.iter().map(|name| format!("[ $1 = {name} ] || ")).collect();
     let oldest = u64::from_str_radix(&primary.oldest_segment, 16).unwrap_or(0);
+
     let script = format!(
         "case $1 in *.*{excluded}) exit 1;; esac\n\
          [ -e pg_wal/$1 ] && [ -e pg_wal/archive_status/$1.done ] && exit 1\n\
          {missing}[ $((0x${{1#????????}})) -lt {oldest} ]\n"
     );
+
     if fs::read_to_string(path(layout)).is_ok_and(|present| present == script) {
         return Ok(false);
     }
-    replace_file(&path(layout), &script).map(|()| true)
+    replace_file(&path(layout), &script)?;
+    Ok(true)
 }
 
 impl Postgres {
@@ -66,6 +69,7 @@ impl Postgres {
         if !path.exists() {
             return Ok(());
         }
+
         remove_file(&path)?;
         for (startup, _) in self.processes("startup") {
             for shell in process_tree::children(startup) {

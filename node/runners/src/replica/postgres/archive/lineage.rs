@@ -62,6 +62,7 @@ impl Files {
                  test -z \"$e\" || echo \"${{e%%%%[*][*][*]*}}\" >&2; exit 1"
             )
         };
+
         // No restore reads a partial segment, and two promotions can produce different ones with the same name.
         (format!("case %f in *.partial) exit;; esac; {}", run("archive-push %p")), run("archive-get %f %p"))
     }
@@ -78,11 +79,16 @@ impl Postgres {
     /// Takes the lineage and its credentials from a directive. A failure leaves the database running.
     pub(in super::super) fn follow_lineage(&mut self, directive: &Directive) {
         let has_own_commands = self.layout.spec.archive.is_some() && self.lineage.path.is_none();
-        // After a restore or a major upgrade, a directive can concern other data.
-        if has_own_commands || *self.lineage.set.get_or_insert_with(|| directive.set.clone()) != directive.set
-        {
+        if has_own_commands {
             return;
         }
+
+        // After a restore or a major upgrade, a directive can concern other data.
+        let opened_set = self.lineage.set.get_or_insert_with(|| directive.set.clone());
+        if *opened_set != directive.set {
+            return;
+        }
+
         match self.change_lineage(directive) {
             Ok(()) => self.outcomes.forget(Test::Credentials),
             Err(error) => {
@@ -98,11 +104,14 @@ impl Postgres {
             None if directive.lineage.is_none() => return Ok(()),
             None => files.insert(Files { config: MemoryFile::new(b"")?, ca: MemoryFile::new(b"")? }),
         };
+
         if *path != directive.lineage {
+            // The credentials name the previous path, so nothing is archived until the new ones arrive.
             files.write(&self.layout, None)?;
             access.send_replace(None);
             path.clone_from(&directive.lineage);
             self.layout.spec.archive = path.is_some().then(|| files.commands());
+
             self.archive.repository = repository::State::default();
             self.archive.report = None;
             self.archiver.keeps_all_wal = false;
@@ -110,10 +119,12 @@ impl Postgres {
                 self.outcomes.forget(test);
             }
         }
-        let offered = directive.repository.as_ref().filter(|offered| Some(&offered.path) == path.as_ref());
-        if offered.is_some() && offered != access.borrow().as_ref() {
-            files.write(&self.layout, offered)?;
-            access.send_replace(offered.cloned());
+
+        let Some(offered) = &directive.repository else { return Ok(()) };
+        let is_for_this_path = path.as_ref() == Some(&offered.path);
+        if is_for_this_path && access.borrow().as_ref() != Some(offered) {
+            files.write(&self.layout, Some(offered))?;
+            access.send_replace(Some(offered.clone()));
         }
         Ok(())
     }

@@ -39,11 +39,13 @@ impl<'a> Reader<'a> {
         let expand =
             |part: &str| part.replace("%f", name).replace("%p", self.target).replace("%r", &"0".repeat(24));
         let script = command.split("%%").map(expand).collect::<Vec<_>>().join("%");
+
         let mut shell = process::command("/bin/sh");
         let target = self.layout.data.join(self.target);
         let _left_by_an_interruption = fs::remove_file(&target).await;
         let output =
             process::run(shell.args(["-c", &script]).current_dir(&self.layout.data), self.limit).await;
+
         let content = if name.contains('.') {
             fs::read(&target).await.ok()
         } else {
@@ -52,7 +54,8 @@ impl<'a> Reader<'a> {
             fs::metadata(&target).await.is_ok_and(|fetched| fetched.len() >= own).then(Vec::new)
         };
         let _may_be_missing = fs::remove_file(&target).await;
-        output.map(|output| content.filter(|_| output.status.success()))
+
+        if output?.status.success() { Ok(content) } else { Ok(None) }
     }
 
     /// Whether the archive lacks a file. The command's status does not distinguish that from a transient error, so it must fail
@@ -66,6 +69,7 @@ impl<'a> Reader<'a> {
         let wal = self.layout.wal();
         let names =
             tokio::task::spawn_blocking(move || super::with_status(&wal, ".done")).await.unwrap_or_default();
+
         let mut segments = names.iter().filter(|name| !name.contains('.'));
         for name in [segments.next_back(), segments.next()].into_iter().flatten() {
             if self.fetch(name).await?.is_some() {
@@ -78,49 +82,70 @@ impl<'a> Reader<'a> {
 
 pub(in super::super) async fn test(layout: Layout, timeline: u64) -> TestResult {
     let reader = Reader { layout: &layout, target: "pg_wal/MUSTER_ARCHIVE_PROBE", limit: PROBE_TIME };
-    let [current, next] = [timeline, timeline + 1].map(history::file_name);
+    let unreadable =
+        |error| Some(format!("restore_command cannot read the WAL archive: {error}; check the store"));
+
+    // The history file of this timeline must equal the instance's own.
+    let current = history::file_name(timeline);
     let own = fs::read(layout.wal().join(&current)).await.map_err(|_| None)?;
-    let late = |error| Some(format!("restore_command cannot read the WAL archive: {error}; check the store"));
-    let foreign = match reader.fetch(&current).await.map_err(late)? {
-        Some(archived) if archived != own => current,
-        None if !reader.has_own_segment().await.map_err(late)? => {
-            return Err(Some(format!(
-                "restore_command cannot fetch {current} from the WAL archive; check the store, and run the command as {} on this host",
-                layout.user
-            )));
-        }
-        _ if reader.fetch(&next).await.map_err(late)?.is_some() => next,
-        _ => return Ok(()),
-    };
-    Err(Some(format!(
-        "another database has written {foreign} to the WAL archive, so a restore may return its data; \
+    let archived = reader.fetch(&current).await.map_err(unreadable)?;
+    if archived.as_ref().is_some_and(|archived| *archived != own) {
+        return Err(Some(describe_second_writer(&current)));
+    }
+    if archived.is_none() && !reader.has_own_segment().await.map_err(unreadable)? {
+        return Err(Some(format!(
+            "restore_command cannot fetch {current} from the WAL archive; check the store, and run the command as {} on this host",
+            layout.user
+        )));
+    }
+
+    // The next timeline must have none.
+    let next = history::file_name(timeline + 1);
+    if reader.fetch(&next).await.map_err(unreadable)?.is_some() {
+        return Err(Some(describe_second_writer(&next)));
+    }
+    Ok(())
+}
+
+fn describe_second_writer(file: &str) -> String {
+    format!(
+        "another database has written {file} to the WAL archive, so a restore may return its data; \
          give this service a new archive, and take a base backup"
-    )))
+    )
 }
 
 impl Postgres {
     /// Runs the probe while the instance is known to be on the latest timeline. Otherwise the next one could be its own set's.
     pub(in super::super) fn probe_archive(&mut self, directive: &Directive, is_current: bool) {
-        // A lineage has no second writer, so its probe does not depend on the timeline.
-        let access = self.lineage.path.is_some().then(|| self.lineage.access.subscribe());
-        let own = (is_current && self.layout.spec.archive.is_some()).then_some(directive.timeline);
-        let wanted = if access.is_some() { Some(0) } else { own };
-        if self.archiver.probe.as_ref().map(|(timeline, _)| *timeline) == wanted {
+        let wanted = if self.lineage.path.is_some() {
+            // A lineage has no second writer, so its probe does not depend on the timeline.
+            Some(0)
+        } else if is_current && self.layout.spec.archive.is_some() {
+            Some(directive.timeline)
+        } else {
+            None
+        };
+        let running = self.archiver.probe.as_ref().map(|(timeline, _)| *timeline);
+        if running == wanted {
             return;
         }
+
         self.outcomes.forget(Test::ArchiveRead);
-        self.archiver.probe = wanted.map(|timeline| {
-            let layout = self.layout.clone();
-            let outcomes = self.outcomes.clone();
-            let probe = tokio::spawn(async move {
-                tokio::time::sleep(FIRST_DELAY).await;
-                let run = move || match &access {
-                    Some(access) => Either::Left(super::lineage::test(access.borrow().clone())),
-                    None => Either::Right(test(layout.clone(), timeline)),
-                };
-                outcomes.repeat(Test::ArchiveRead, (INTERVAL, INTERVAL), run).await;
-            });
-            (timeline, AbortOnDropHandle::new(probe))
-        });
+        self.archiver.probe = wanted.map(|timeline| (timeline, self.spawn_archive_probe(timeline)));
+    }
+
+    fn spawn_archive_probe(&self, timeline: u64) -> AbortOnDropHandle<()> {
+        let lineage_access = self.lineage.path.is_some().then(|| self.lineage.access.subscribe());
+        let layout = self.layout.clone();
+        let outcomes = self.outcomes.clone();
+
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            tokio::time::sleep(FIRST_DELAY).await;
+            let run = move || match &lineage_access {
+                Some(access) => Either::Left(super::lineage::test(access.borrow().clone())),
+                None => Either::Right(test(layout.clone(), timeline)),
+            };
+            outcomes.repeat(Test::ArchiveRead, (INTERVAL, INTERVAL), run).await;
+        }))
     }
 }

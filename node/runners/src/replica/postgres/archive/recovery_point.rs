@@ -43,13 +43,20 @@ impl RecoveryPoint {
     ) {
         let is_idle = self.snapshot == snapshot;
         snapshot.clone_into(&mut self.snapshot);
+
         let end = offset.saturating_sub(HEADER_BYTES).next_multiple_of(segment_bytes);
         let is_full = self.waiting.len() >= MAX_SEGMENTS;
         match self.waiting.back_mut() {
             Some(last) if is_idle => last.time = time,
-            Some(last) if last.end == end || is_full => (last.end, last.time) = (end, time),
+            Some(last) if last.end == end || is_full => {
+                last.end = end;
+                last.time = time;
+            }
+            // No commit waits for the archiver, and none was added.
             None if is_idle => {
-                self.until = self.until.filter(|until| time.since(*until) < IDLE_STEP).or(Some(time));
+                if self.until.is_none_or(|until| time.since(until) >= IDLE_STEP) {
+                    self.until = Some(time);
+                }
             }
             _ => self.waiting.push_back(Waiting { end, time, since: now }),
         }
@@ -57,15 +64,19 @@ impl RecoveryPoint {
 
     /// Records that no WAL before this offset waits for the archiver.
     pub fn note_archived(&mut self, offset: u64) {
-        while self.waiting.front().is_some_and(|first| first.end <= offset) {
-            (self.until, self.last_offset) =
-                self.waiting.pop_front().map(|first| (first.time, first.end.saturating_sub(1))).unzip();
+        while let Some(first) = self.waiting.front()
+            && first.end <= offset
+        {
+            self.until = Some(first.time);
+            self.last_offset = Some(first.end.saturating_sub(1));
+            self.waiting.pop_front();
         }
     }
 
     /// How long the oldest commit in a segment that ends after this offset has waited.
     pub fn age_after(&self, offset: u64, now: Instant) -> Duration {
-        self.waiting.iter().find(|it| it.end > offset).map_or(Duration::ZERO, |it| now - it.since)
+        let oldest = self.waiting.iter().find(|commits| commits.end > offset);
+        oldest.map_or(Duration::ZERO, |commits| now - commits.since)
     }
 }
 

@@ -29,19 +29,21 @@ impl Schedule {
         let names =
             [".backup.ready", ".backup.done"].into_iter().flat_map(|status| super::with_status(wal, status));
         let latest = names.filter_map(|name| Some(name.split_once('.')?.0.to_owned())).max();
-        if let Some(segment) = latest.filter(|new| self.ended.as_ref().is_none_or(|(old, _)| old < new)) {
-            self.ended = Some((segment, task_clock::now()));
+        let Some(latest) = latest else { return };
+
+        if self.ended.as_ref().is_none_or(|(known, _)| *known < latest) {
+            self.ended = Some((latest, task_clock::now()));
             self.due = None;
         }
     }
 
     /// The age of a backup that has ended and is not listed.
     pub fn unlisted_for(&self) -> Option<Duration> {
+        let (ended, noticed) = self.ended.as_ref()?;
         let listed = self.backup_start.as_ref().and_then(|name| name.get(TIMELINE_DIGITS..));
-        self.ended
-            .as_ref()
-            .filter(|(name, _)| name.get(TIMELINE_DIGITS..) > listed)
-            .map(|(_, at)| at.elapsed())
+
+        let is_unlisted = ended.get(TIMELINE_DIGITS..) > listed;
+        is_unlisted.then(|| noticed.elapsed())
     }
 
     pub fn make_due(&mut self) {
@@ -55,7 +57,10 @@ impl Schedule {
     pub fn note_success(&mut self, backup_start: Option<String>, interval: Duration) {
         self.backup_start = backup_start;
         self.failures = Failures::default();
-        self.due = Some(task_clock::now() + self.unlisted_for().map_or(interval, |age| age.min(interval)));
+
+        // While a backup is not listed yet, the pause equals its age, and so doubles.
+        let pause = self.unlisted_for().map_or(interval, |age| age.min(interval));
+        self.due = Some(task_clock::now() + pause);
     }
 
     /// Returns whether the failure is confirmed.

@@ -43,10 +43,12 @@ pub(super) async fn reach(access: &Access, limit: Duration) -> Result<(), Error>
 pub(super) async fn create(layout: Layout, access: Access) -> Result<(), Error> {
     check_mounted(&access).await?;
     let program = PgBackRest::new(&access)?;
+
     let mut create = program.command("stanza-create");
     create.arg("--no-online").arg(format!("--pg1-path={}", layout.data.display()));
     create.arg(format!("--lock-path={}", layout.state.display()));
     let output = process::run(&mut create, REQUEST_TIME).await?;
+
     if output.status.code() == Some(FILE_MISSING) {
         remove_incomplete(&program).await?;
     }
@@ -57,12 +59,16 @@ pub(super) async fn create(layout: Layout, access: Access) -> Result<(), Error> 
 async fn remove_incomplete(program: &PgBackRest) -> Result<(), Error> {
     let names = success(process::run(program.command("repo-ls").arg("--recurse"), REQUEST_TIME).await?)?;
     let files: Vec<_> = names.lines().filter(|name| name.matches('/').count() > 1).collect();
-    let stems = ["archive", "backup"].map(|part| format!("{part}/{STANZA}/{part}.info"));
-    if files.iter().all(|name| stems.iter().any(|stem| name.starts_with(stem))) {
-        for name in files {
-            log_line(format_args!("removing {name} of an incomplete stanza"));
-            success(process::run(program.command("repo-rm").arg(name), REQUEST_TIME).await?)?;
-        }
+
+    let info_files = ["archive", "backup"].map(|part| format!("{part}/{STANZA}/{part}.info"));
+    let has_only_info_files = files.iter().all(|name| info_files.iter().any(|info| name.starts_with(info)));
+    if !has_only_info_files {
+        return Ok(());
+    }
+
+    for name in files {
+        log_line(format_args!("removing {name} of an incomplete stanza"));
+        success(process::run(program.command("repo-rm").arg(name), REQUEST_TIME).await?)?;
     }
     Ok(())
 }

@@ -52,6 +52,19 @@ pub(super) struct Queue {
     pub files: BTreeSet<String>,
 }
 
+impl Queue {
+    /// The offset before which no WAL waits for the archiver.
+    fn archived_offset(&self, segment_bytes: u64) -> u64 {
+        let first_offset = |name: &String| match name.split_once('.') {
+            None => history::segment_start(name, segment_bytes).map(|start| start.offset),
+            // A restore cannot follow a timeline without its history file.
+            Some((_, "history")) => Some(0),
+            Some(_) => None,
+        };
+        self.files.iter().filter_map(first_offset).fold(self.flushed, u64::min)
+    }
+}
+
 impl Postgres {
     /// Begins the work of a new primary.
     pub(in super::super) async fn take_over_archive(
@@ -62,17 +75,21 @@ impl Postgres {
         let layout = self.layout.clone();
         let timeline = directive.timeline;
         let segment_bytes = self.running.segment_bytes;
-        let partial = ancestors.last().map(|fork| history::segment_name(*fork, segment_bytes));
-        let copy = partial.map(|name| super::keep_partial_segment(layout.wal(), name));
+
+        let partial_copy = ancestors.last().map(|fork| {
+            let copy = super::keep_partial_segment(layout.wal(), history::segment_name(*fork, segment_bytes));
+            Background::spawn(async { copy.await.inspect_err(|error| log_line(error)) })
+        });
         self.archive = State {
             // The first measurement is kept out of the failover.
             due: Some(task_clock::now() + INTERVAL),
             timeline,
             ancestors: ancestors.clone(),
-            _partial_copy: copy
-                .map(|copy| Background::spawn(async { copy.await.inspect_err(|error| log_line(error)) })),
+            _partial_copy: partial_copy,
             ..State::default()
         };
+
+        // A lineage needs no search, because it is listed (B13).
         if self.layout.spec.archive.is_some() && self.lineage.path.is_none() {
             let is_first = matches!(directive.order, Order::Lead { is_first: true, .. });
             let backlog = self.inherit_backlog(directive, &ancestors).await;
@@ -86,12 +103,12 @@ impl Postgres {
     pub(in super::super) async fn watch_archive(&mut self, directive: &Directive) {
         let now = task_clock::now();
         let has_finding = self.take_finding().await;
-        if self.layout.spec.archive.is_none()
-            || (!has_finding && self.archive.due.is_some_and(|due| now < due))
-        {
+        let is_due = has_finding || self.archive.due.is_none_or(|due| now >= due);
+        if self.layout.spec.archive.is_none() || !is_due {
             return;
         }
         self.archive.due = Some(now + INTERVAL);
+
         let Ok(queue) = self.measure_archive(now).await else { return };
         if self.lineage.path.is_some() {
             self.archive.report = self.watch_repository(queue).await;
@@ -102,9 +119,12 @@ impl Postgres {
 
     async fn watch_own_archive(&mut self, directive: &Directive) {
         self.test_base_backup(directive).await;
+
         let State { completion, point, gap, schedule, .. } = &self.archive;
+        // Until the search has a result, the archive may lack earlier commits.
+        let until = if completion.is_none() { point.until } else { None };
         self.archive.report = Some(ArchiveReport {
-            until: point.until.filter(|_| completion.is_none()),
+            until,
             gap: gap.clone(),
             backup_start: schedule.backup_start.clone(),
             ..ArchiveReport::default()
@@ -116,6 +136,7 @@ impl Postgres {
         let Some(result) = Background::take(&mut self.archive.search).await else { return false };
         let Some(completion) = self.archive.completion.take() else { return false };
         self.archiver.keeps_all_wal = false;
+
         let lost = match result {
             Ok(Finding::Complete) => None,
             Ok(Finding::Gap(segment)) => Some(segment),
@@ -130,6 +151,7 @@ impl Postgres {
                 history::segments(&completion.ancestors, 0, completion.segment_bytes).next_back()
             }
         };
+
         if let Some(segment) = lost.map(|at| history::segment_name(at, self.running.segment_bytes)) {
             log_line(format_args!("the WAL archive has a gap up to {segment}; take a new base backup"));
             self.archive.gap = Some(Gap { segment, intact_until: None });
@@ -142,25 +164,30 @@ impl Postgres {
         let time = clock::wall_now();
         let bytes = self.running.segment_bytes;
         let row = self.session.row(QUERY).await?;
-        let offsets = row.lsn("inserted").zip(row.lsn("flushed")).filter(|_| !row.is_true("is_off"));
-        let Some((inserted, flushed)) = offsets else { return Ok(None) };
+        if row.is_true("is_off") {
+            return Ok(None);
+        }
+        let Some(inserted) = row.lsn("inserted") else { return Ok(None) };
+        let Some(flushed) = row.lsn("flushed") else { return Ok(None) };
         let queue = Queue { flushed, files: super::with_status(&self.layout.wal(), ".ready") };
-        let first_offset = |name: &String| match name.split_once('.') {
-            None => history::segment_start(name, bytes).map(|start| start.offset),
-            Some((_, suffix)) => (suffix == "history").then_some(0),
-        };
+
         let point = &mut self.archive.point;
         point.sample((time, row.text("snapshot"), inserted), bytes, now);
+        // The archive may still lack inherited segments, which are not in the queue.
         if !self.archiver.keeps_all_wal {
-            point.note_archived(queue.files.iter().filter_map(first_offset).fold(queue.flushed, u64::min));
+            point.note_archived(queue.archived_offset(bytes));
         }
+
         let timeout = row.number("timeout").filter(|seconds| *seconds > 0).map(Duration::from_secs);
-        let limit =
-            timeout.map(|timeout| timeout + LATE_TIME).filter(|limit| point.age_after(0, now) > *limit);
-        let late = limit.map(|limit| {
-            format!("a commit has not reached the WAL archive within {} s; check the store, and see the task's log", limit.as_secs())
-        });
+        let late = match timeout.map(|timeout| timeout + LATE_TIME) {
+            Some(limit) if point.age_after(0, now) > limit => Some(format!(
+                "a commit has not reached the WAL archive within {} s; check the store, and see the task's log",
+                limit.as_secs()
+            )),
+            Some(_) | None => None,
+        };
         self.outcomes.record(Test::RecoveryPoint, late);
+
         // A commit just before a switch may be attributed to the next segment, which PostgreSQL regards as unused.
         if timeout.is_some_and(|timeout| point.age_after(flushed, now) > timeout + INTERVAL) {
             self.session.rows("SELECT pg_switch_wal()").await?;
@@ -188,22 +215,25 @@ impl Postgres {
             return self.outcomes.forget(Test::BaseBackup);
         };
         schedule.watch_backups(&self.layout.wal());
+
         match Background::take(backup).await {
             Some(Ok(start)) => {
-                schedule.note_success(
-                    Some(history::segment_name(start, self.running.segment_bytes)),
-                    BACKUP_INTERVAL,
-                );
+                let backup_start = history::segment_name(start, self.running.segment_bytes);
+                schedule.note_success(Some(backup_start), BACKUP_INTERVAL);
                 self.outcomes.record(Test::BaseBackup, None);
             }
-            Some(Err(error)) if schedule.note_failure() => {
-                let failure = format!(
-                    "no base backup can be restored: {error}; check the repository, and run 'pgbackrest backup'"
-                );
-                self.outcomes.record(Test::BaseBackup, Some(failure));
+            Some(Err(error)) => {
+                let is_confirmed = schedule.note_failure();
+                if is_confirmed {
+                    let failure = format!(
+                        "no base backup can be restored: {error}; check the repository, and run 'pgbackrest backup'"
+                    );
+                    self.outcomes.record(Test::BaseBackup, Some(failure));
+                }
             }
-            Some(Err(_)) | None => {}
+            None => {}
         }
+
         if backup.is_none()
             && schedule.is_due()
             && let Some(primary) = self.own_history().await

@@ -79,6 +79,7 @@ impl BackupTask {
         let state = self.handles.published.state.borrow().clone();
         let Some((scheduled, _)) = &state.backups.schedule else { return };
         let BackupDestination::Directory(path) = &scheduled.destination else { return };
+
         let counts_as_working =
             state.backups.last_scheduled.is_some() && state.backups.last_failure.is_none();
         if !counts_as_working
@@ -87,6 +88,7 @@ impl BackupTask {
         {
             return;
         }
+
         let mut states = self.handles.published.state.clone();
         let replaced = async { drop(states.wait_for(|state| !is_current(state, scheduled)).await) };
         let finding = tokio::select! {
@@ -94,6 +96,7 @@ impl BackupTask {
             () = replaced => return,
             finding = directory::examine(&mut self.threads, path) => finding,
         };
+
         match finding {
             Some(why) => self.record_failure(why).await,
             None => self.examined = Some(Arc::clone(scheduled)),
@@ -104,9 +107,12 @@ impl BackupTask {
         if self.due().is_none() {
             return;
         }
+
         // A new leader may not have applied its predecessor's last result yet.
         let confirmed = timeout(BARRIER_TIMEOUT, self.handles.raft.read_barrier()).await;
-        let (Ok(Ok(())), Some((state, scheduled))) = (confirmed, self.due()) else { return };
+        let Ok(Ok(())) = confirmed else { return };
+        let Some((state, scheduled)) = self.due() else { return };
+
         let began = clock::monotonic();
         let mut states = self.handles.published.state.clone();
         let replaced = async { drop(states.wait_for(|state| !is_current(state, &scheduled)).await) };
@@ -116,6 +122,7 @@ impl BackupTask {
             () = replaced => return,
             result = self.back_up(&state, &scheduled) => result,
         };
+
         self.set_pace(scheduled, result.is_ok().then_some(began));
         match result {
             Ok(Stored { saved, retention_failure }) => {
@@ -138,17 +145,24 @@ impl BackupTask {
         let state = self.handles.published.state.borrow().clone();
         let (scheduled, _) = state.backups.schedule.clone()?;
         let now = self.handles.proposer.now(&state);
-        let pace = self.pace.as_ref().filter(|pace| Arc::ptr_eq(&pace.schedule, &scheduled));
-        let is_due = self.handles.raft.leader() == Some(self.handles.me.0)
-            && next_due(&state, now)? <= now
-            && pace.is_none_or(|pace| pace.not_before <= clock::monotonic());
-        is_due.then_some((state, scheduled))
+        if self.handles.raft.leader() != Some(self.handles.me.0) || next_due(&state, now)? > now {
+            return None;
+        }
+
+        if let Some(pace) = &self.pace
+            && Arc::ptr_eq(&pace.schedule, &scheduled)
+            && clock::monotonic() < pace.not_before
+        {
+            return None;
+        }
+        Some((state, scheduled))
     }
 
     /// `succeeded` is the start of the attempt, unless it failed.
     fn set_pace(&mut self, schedule: Scheduled, succeeded: Option<Instant>) {
         let known = self.pace.take().filter(|pace| Arc::ptr_eq(&pace.schedule, &schedule));
         let retry = known.map_or(FIRST_RETRY, |pace| pace.retry);
+
         let (not_before, retry) = match succeeded {
             Some(began) => (began.checked_add(schedule.every).unwrap_or(began), FIRST_RETRY),
             None => (clock::monotonic() + retry, Backoff::new(FIRST_RETRY, LONGEST_RETRY).after(retry)),
@@ -161,6 +175,7 @@ impl BackupTask {
         let recipients = Recipients::parse(&schedule.recipients).map_err(|error| error.to_string())?;
         let created = create(&self.handles, state, recipients).await.map_err(|error| error.to_string())?;
         let Created { file, saved } = created;
+
         let names = BackupNames::of(cluster);
         let name = names.name(saved.time, saved.revision);
         let (location, retention_failure) = match &schedule.destination {
@@ -181,6 +196,7 @@ impl BackupTask {
                 (format!("{name} (by the backup command)"), None)
             }
         };
+
         let saved = SavedBackup { location: shortened(location), scheduled: true, ..saved };
         Ok(Stored { saved, retention_failure })
     }
@@ -189,12 +205,8 @@ impl BackupTask {
         tracing::warn!(error = message, "a scheduled snapshot failed");
         let Ok(node) = NodeName::new(&self.handles.name) else { return };
         let time = self.handles.proposer.now(&self.handles.published.state.borrow());
-        self.record(BackupCommand::Failed(Arc::new(FailedBackup {
-            time,
-            node,
-            message: shortened(message),
-        })))
-        .await;
+        let failed = FailedBackup { time, node, message: shortened(message) };
+        self.record(BackupCommand::Failed(Arc::new(failed))).await;
     }
 
     async fn record(&self, result: BackupCommand) {

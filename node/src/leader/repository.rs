@@ -43,7 +43,11 @@ async fn poll(handles: &Handles) -> Arc<State> {
 /// The repository, if this node may write to it. A witness is about to transfer its leadership.
 fn writable<'a>(handles: &Handles, state: &'a State) -> Option<&'a Repository> {
     let repository = state.data_backups.enabled()?;
-    (!state.is_held() && state.nodes.get(&handles.me)?.role != Role::Witness).then_some(repository)
+    let me = state.nodes.get(&handles.me)?;
+    if state.is_held() || me.role == Role::Witness {
+        return None;
+    }
+    Some(repository)
 }
 
 async fn advance(handles: &Handles) {
@@ -60,18 +64,23 @@ async fn save_states(handles: &Handles) {
     let mut saved_count = None;
     let mut pause = Duration::ZERO;
     sleep(SAVE_PAUSE).await;
+
     loop {
         let state = poll(handles).await;
         let Some(repository) = writable(handles, &state) else { continue };
+
         let (changed, count) = state.backup_inputs();
         let now = handles.proposer.now(&state);
         let is_current = repository.state_saved.is_some_and(|(revision, time)| {
             changed <= revision && saved_count == Some(count) && now.since(time) < STATE_INTERVAL
         });
         // A backup clears a failure that no deletion will clear.
-        if is_current && (repository.failure.is_none() || state.expired_lineages(now).next().is_some()) {
+        let must_clear_failure =
+            || repository.failure.is_some() && state.expired_lineages(now).next().is_none();
+        if is_current && !must_clear_failure() {
             continue;
         }
+
         let Some(result) = while_unchanged(handles, &state, save(handles, &state, repository)).await else {
             continue;
         };
@@ -91,6 +100,7 @@ async fn save(
     let recipients =
         Recipients::parse(std::slice::from_ref(&repository.recipient)).map_err(|error| error.to_string())?;
     let created = create(handles, state, recipients).await.map_err(|error| error.to_string())?;
+
     let request = Request::SaveState {
         access: keys.state_access(&repository.location, &cluster.id.to_string()),
         incarnation: cluster.incarnation.0,
@@ -98,7 +108,8 @@ async fn save(
         time: created.saved.time,
         file: StateFile(created.file),
     };
-    handles.agent.use_store(&request).await.map(|_| RepositoryCommand::StateSaved(state.revision))
+    handles.agent.use_store(&request).await?;
+    Ok(RepositoryCommand::StateSaved(state.revision))
 }
 
 async fn delete_lineages(handles: &Handles) {
@@ -107,10 +118,12 @@ async fn delete_lineages(handles: &Handles) {
         let state = poll(handles).await;
         let Some(repository) = writable(handles, &state) else { continue };
         let Some(lineage) = state.expired_lineages(handles.proposer.now(&state)).next() else { continue };
+
         let deletion = delete(handles, &state, repository, lineage);
         let Some(result) = while_unchanged(handles, &state, deletion).await else { continue };
-        pause =
-            record(handles, &format!("delete the expired backups in {}", lineage.path), result, pause).await;
+
+        let action = format!("delete the expired backups in {}", lineage.path);
+        pause = record(handles, &action, result, pause).await;
         sleep(pause).await;
     }
 }
@@ -130,9 +143,12 @@ async fn delete(
 /// Abandons `work` when the repository or its keys change, because the result would be taken for that of the new ones.
 async fn while_unchanged<T>(handles: &Handles, state: &State, work: impl Future<Output = T>) -> Option<T> {
     let settings = |state: &State| {
-        Some((state.data_backups.enabled()?.since, state.secrets.get(&SecretName::repository())?.revision))
+        let enabled_since = state.data_backups.enabled()?.since;
+        let keys_revision = state.secrets.get(&SecretName::repository())?.revision;
+        Some((enabled_since, keys_revision))
     };
     let before = settings(state);
+
     let mut states = handles.published.structural_changes.clone();
     let changed =
         async { drop(states.wait_for(|now| now.revision > state.revision && settings(now) != before).await) };
@@ -151,6 +167,7 @@ async fn record(
     pause: Duration,
 ) -> Duration {
     let next = if result.is_ok() { Duration::ZERO } else { RETRY_PAUSES.after(pause) };
+
     let command = result.unwrap_or_else(|cause| {
         tracing::warn!("cannot {action}: {cause}");
         RepositoryCommand::Failed(shortened(format!("{} cannot {action}: {cause}", handles.name)))

@@ -35,6 +35,7 @@ pub(super) async fn run(
     let mut command = Command::new(program);
     command.args(arguments).envs(environment.iter().cloned()).current_dir("/");
     command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC").env_remove("WATCHDOG_PID");
+
     let runtime = tokio::runtime::Handle::current();
     let started = threads.run(program, START_LIMIT, move || {
         let _runtime = runtime.enter();
@@ -55,6 +56,7 @@ pub(super) async fn run(
         Ok(ended) => (Ok(ended.status), ended.stderr),
         Err(error) => (Err(error), Vec::new()),
     };
+
     let cause = match (status, written) {
         (Err(error), _) | (_, Some(Err(error))) => format!("could not be supervised ({error})"),
         (Ok(None), _) => format!("was killed after its time limit of {}", span(limit)),
@@ -63,9 +65,11 @@ pub(super) async fn run(
         (_, Some(Ok(()))) if unread.read(&mut [0]).is_ok_and(|count| count == 0) => return Ok(()),
         _ => "exited without reading the whole backup from its standard input".to_owned(),
     };
+
     if output.len() == OUTPUT_BYTES {
         // The first line is incomplete, and could begin with a part of an argument.
-        output.drain(..output.iter().position(|byte| *byte == b'\n').unwrap_or(OUTPUT_BYTES));
+        let line_end = output.iter().position(|byte| *byte == b'\n').unwrap_or(OUTPUT_BYTES);
+        output.drain(..line_end);
     }
     let quoted = quote(&output, &credentials_in_arguments(arguments));
     let detail = if quoted.is_empty() { String::new() } else { format!(": {quoted}") };

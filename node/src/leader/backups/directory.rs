@@ -40,16 +40,17 @@ impl Job {
         if let Some(why) = volatility(&self.directory) {
             return Err(why);
         }
+
         let directory = self.directory.display();
         // The directory is not created: if its file system is not mounted, backups would go to the wrong disk unnoticed.
         let stored = muster_backup::store(&self.directory.join(&self.name), &self.file, IfExists::Fail);
         stored.map_err(|error| format!("cannot write to {directory}: {error}; {}", remedy(&error)))?;
-        Ok(self.remove_old().err().map(|error| {
-            format!(
-                "the backup was saved, but older ones cannot be removed from {directory}: {error}; {}",
-                remedy(&error)
-            )
-        }))
+
+        let Err(error) = self.remove_old() else { return Ok(None) };
+        Ok(Some(format!(
+            "the backup was saved, but older ones cannot be removed from {directory}: {error}; {}",
+            remedy(&error)
+        )))
     }
 
     /// Keeps the new backup and the highest revisions among the others. Revisions rise even when clocks are wrong.
@@ -69,9 +70,12 @@ impl Job {
                 partial.push(name);
             }
         }
+
         backups.sort_unstable();
         let others_kept = usize::try_from(self.keep.saturating_sub(1)).unwrap_or(usize::MAX);
         backups.truncate(backups.len().saturating_sub(others_kept));
+
+        // A file that cannot be removed does not end the removal of the others.
         let mut result = Ok(());
         for name in backups.into_iter().map(|(_, name)| name).chain(partial) {
             match fs::remove_file(self.directory.join(name)) {

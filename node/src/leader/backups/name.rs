@@ -44,6 +44,9 @@ impl BackupNames {
         let (time, revision) = name.strip_prefix(&self.prefix)?.strip_suffix(SUFFIX)?.split_once('-')?;
         let shape = time.chars().map(|c| if c.is_ascii_digit() { '0' } else { c });
         let is_own = shape.eq(TIME_PATTERN.chars()) && revision.bytes().all(|digit| digit.is_ascii_digit());
-        revision.parse().ok().filter(|_| is_own).map(Revision)
+        if !is_own {
+            return None;
+        }
+        revision.parse().ok().map(Revision)
     }
 }

@@ -4,6 +4,7 @@
 //! files. The standby reads all later WAL from the archive or the primary.
 
 mod catalog;
+pub(super) mod info;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,7 +26,7 @@ use crate::replica::process;
 use crate::replica::{external, log_line};
 use crate::task_clock;
 use catalog::Backup;
-pub(super) use catalog::{Choice, Primary, Tablespace, share};
+pub(super) use catalog::{Choice, Primary, share};
 
 const NAME: &str = "pgbackrest";
 /// The time limit of a request to the repository, other than the restore.

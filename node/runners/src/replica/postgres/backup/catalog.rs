@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::backup::pgbackrest::THROTTLED;
 use crate::replica::postgres::archive::TIMELINE_DIGITS;
 use crate::replica::postgres::history::segment_name;
-use crate::replica::postgres::pgbackrest::Tablespace;
+use crate::replica::postgres::pgbackrest::info::{self, Tablespace};
 use crate::replica::postgres::sql::parse_lsn;
 
 /// The age at which a full backup is repeated. Half a day less than a week, so that a nightly schedule keeps its weekday.
@@ -108,33 +108,35 @@ impl Backup {
     }
 }
 
+/// The cause and the remedy for the status message of a repository that cannot be read.
+fn describe_failure(message: &str) -> String {
+    if message.contains("failed with 403") || message.contains("failed with 401") {
+        "the store refuses the key; run 'musterctl backup enable' with a valid key, or use a current kit"
+            .to_owned()
+    } else if message.contains(THROTTLED) {
+        format!("the request for the list of backups has {THROTTLED} (Too Many Requests); try again later")
+    } else if ["CryptoError", "FormatError", "ChecksumError"].iter().any(|name| message.contains(name)) {
+        "cannot decrypt the list of backups, so the key is wrong or the list is damaged; use the kit of this repository"
+            .to_owned()
+    } else {
+        let cause = message.lines().take(2).map(str::trim).collect::<Vec<_>>().join(" ");
+        format!("cannot read the list of backups: {cause}; check the store")
+    }
+}
+
 impl Catalog {
     /// pgBackRest exits with 0 even if it cannot read the repository.
     pub fn parse(json: &str) -> Result<Self, String> {
-        let invalid = |error| format!("the output of pgbackrest info is invalid: {error}");
         // With a wrong key, the message quotes arbitrary bytes without escaping them.
         let json = json.replace(char::is_control, " ");
-        let mut stanzas: Vec<serde_json::Value> = serde_json::from_str(&json).map_err(invalid)?;
-        let stanza = stanzas.pop().unwrap_or_default();
-        let this = Self::deserialize(&stanza).map_err(invalid)?;
+        let stanza = info::parse::<serde_json::Value>(&json)?.unwrap_or_default();
+        let this = Self::deserialize(&stanza).map_err(info::invalid)?;
         if READABLE.contains(&this.status.code) {
             return Ok(this);
         }
+
         let message = stanza["repo"][0]["status"]["message"].as_str().unwrap_or(&this.status.message);
-        Err(if message.contains("failed with 403") || message.contains("failed with 401") {
-            "the store refuses the key; run 'musterctl backup enable' with a valid key, or use a current kit"
-                .to_owned()
-        } else if message.contains(THROTTLED) {
-            format!(
-                "the request for the list of backups has {THROTTLED} (Too Many Requests); try again later"
-            )
-        } else if ["CryptoError", "FormatError", "ChecksumError"].iter().any(|name| message.contains(name)) {
-            "cannot decrypt the list of backups, so the key is wrong or the list is damaged; use the kit of this repository"
-                .to_owned()
-        } else {
-            let cause = message.lines().take(2).map(str::trim).collect::<Vec<_>>().join(" ");
-            format!("cannot read the list of backups: {cause}; check the store")
-        })
+        Err(describe_failure(message))
     }
 
     /// The name of the directory with the WAL. A lineage has only one.
@@ -263,6 +265,21 @@ pub(super) mod tests {
             assert_eq!(all.retained(day(since), Some(tested))[0].label, first);
         }
         assert!(catalog(&[]).retained(day(1), None).is_empty());
+    }
+
+    #[test]
+    fn malformed_output_is_an_error() {
+        for json in ["", "[", "{}", "[]", "[{}]"] {
+            let error = Catalog::parse(json).unwrap_err();
+            assert!(error.starts_with("the output of pgbackrest info is invalid: "), "{error}");
+        }
+    }
+
+    #[test]
+    fn unescaped_bytes_do_not_hide_a_wrong_key() {
+        let status = "{\"code\": 99, \"message\": \"[FormatError] \u{1}\"}";
+        let json = format!(r#"[{{"backup": [], "archive": [], "status": {status}}}]"#);
+        assert!(Catalog::parse(&json).unwrap_err().starts_with("cannot decrypt the list of backups"));
     }
 
     proptest! {

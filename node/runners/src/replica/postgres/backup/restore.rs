@@ -15,7 +15,7 @@ use super::private_server::PrivateServer;
 use crate::backup::pgbackrest::retry_throttled;
 use crate::replica::backend::Error;
 use crate::replica::parked::Staging;
-use crate::replica::postgres::pgbackrest::Tablespace;
+use crate::replica::postgres::pgbackrest::info::Tablespace;
 use crate::replica::postgres::sql::Row;
 use crate::replica::postgres::{
     Layout, config, databases, history, passwords, remove_file, tablespaces, tools,

@@ -1,12 +1,11 @@
 //! Reads the output of pgBackRest, and chooses the backup from which a standby can reach the primary.
 
-use std::path::PathBuf;
-
 use muster_core::promotion::Position;
 use muster_core::time::Timestamp;
 use serde::Deserialize;
 
 use super::super::history::segment_start;
+use super::info::{self, Tablespace};
 
 /// The database that a backup must belong to.
 pub(in super::super) struct Primary {
@@ -86,12 +85,6 @@ struct Segments {
     stop: Option<String>,
 }
 
-#[derive(Clone, Debug, Deserialize)]
-pub(in super::super) struct Tablespace {
-    pub oid: u32,
-    pub destination: PathBuf,
-}
-
 impl Backup {
     /// The options that select it.
     pub fn selection(&self) -> [String; 2] {
@@ -100,10 +93,7 @@ impl Backup {
 }
 
 fn parse(json: &str) -> Result<Stanza, String> {
-    let stanzas = serde_json::from_str::<Vec<Stanza>>(json);
-    let mut stanzas =
-        stanzas.map_err(|error| format!("the output of pgbackrest info is invalid: {error}"))?;
-    stanzas.pop().ok_or_else(|| "the repository lacks the stanza".to_owned())
+    info::parse(json)?.ok_or_else(|| "the repository lacks the stanza".to_owned())
 }
 
 /// The latest usable backup, or the reason why there is none.
@@ -214,6 +204,15 @@ mod tests {
         assert!(choose_from(&[(1, 3, 6)]).unwrap_err().contains("timeline"));
         assert!(choose_from(&[(2, 4, 7)]).unwrap_err().contains("another database system"));
         assert!(choose_from(&[]).unwrap_err().contains("no valid backups"));
+    }
+
+    #[test]
+    fn malformed_output_is_an_error() {
+        assert_eq!(tablespaces("[]").unwrap_err(), "the repository lacks the stanza");
+        for json in ["", "[", "{}", "[{}]"] {
+            let error = tablespaces(json).unwrap_err();
+            assert!(error.starts_with("the output of pgbackrest info is invalid: "), "{error}");
+        }
     }
 
     proptest! {

@@ -14,6 +14,7 @@ mod grant;
 mod jobs;
 mod messages;
 mod obstacle;
+mod problems;
 mod restore;
 mod undone_releases;
 mod upkeep;
@@ -162,7 +163,9 @@ impl Repository {
 impl Lineage {
     /// The latest test that has passed, unless a gap has ended since.
     fn current_test(&self) -> Option<&PassedTest> {
-        self.test.as_ref().filter(|test| self.gaps.last().is_none_or(|(_, end)| *end <= test.time))
+        let test = self.test.as_ref()?;
+        let has_later_gap = self.gaps.last().is_some_and(|(_, end)| *end > test.time);
+        if has_later_gap { None } else { Some(test) }
     }
 
     /// B5: whether the state of this revision knows that it has a backup.

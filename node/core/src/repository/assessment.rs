@@ -1,14 +1,13 @@
-//! Whether each service's data can be restored, and the problems that follow (A3, A5, B12, B13).
+//! Whether each service's data can be restored (A3, A5, B12, B13).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::jobs::TEST_INTERVAL;
-use super::{JobKind, Lineage, RestoreStage, STATE_INTERVAL};
+use super::{Gap, JobKind, Lineage, MAX_LINEAGES};
 use crate::calendar::UtcTime;
 use crate::id::ServiceName;
-use crate::probe;
-use crate::problem::{Problem, kind};
+use crate::probe::{self, Probe};
 use crate::spec::ServiceSpec;
 use crate::spec::backup::Method;
 use crate::state::State;
@@ -18,9 +17,13 @@ use crate::time::Timestamp;
 /// The recovery point of a running PostgreSQL primary is stale after two and a half periods of `archive_timeout`.
 const ARCHIVE_AGE: Duration = Duration::from_secs(150);
 /// The time within which a backup or a test must begin after it is due.
-const START_TIME: Duration = Duration::from_secs(900);
+pub(super) const START_TIME: Duration = Duration::from_secs(900);
 /// The time within which it must have ended.
 const RUN_TIME: Duration = Duration::from_secs(24 * 3600);
+
+/// The explanation for data that no [`Method`] covers.
+pub(super) const HOST_DATA: &str =
+    "Muster cannot back up the data of pinned instances, container volumes, host directories or shared disks";
 
 /// The state of one service's backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,292 +100,365 @@ pub struct Assessment<'a> {
     pub lineage: Option<&'a Lineage>,
 }
 
-type Verdict = (Condition, Option<String>);
-
-fn because(condition: Condition, reason: impl Into<String>) -> Verdict {
-    (condition, Some(reason.into()))
+/// A [`Condition`], with its cause and the remedy.
+struct Verdict {
+    condition: Condition,
+    reason: Option<String>,
 }
 
-const HOST_DATA: &str =
-    "Muster cannot back up the data of pinned instances, container volumes, host directories or shared disks";
+impl Condition {
+    fn because(self, reason: impl Into<String>) -> Verdict {
+        Verdict { condition: self, reason: Some(reason.into()) }
+    }
+
+    fn without_reason(self) -> Verdict {
+        Verdict { condition: self, reason: None }
+    }
+}
+
+/// The times to which a service can be restored, over all its lineages.
+#[derive(Default)]
+struct Coverage {
+    window: Option<Period>,
+    gaps: Vec<(Timestamp, Timestamp)>,
+}
+
+struct Period {
+    from: Timestamp,
+    until: Timestamp,
+}
+
+impl Coverage {
+    /// Adds a lineage that is later than all previous ones.
+    fn add(&mut self, lineage: &Lineage) {
+        let Some((from, until)) = lineage.window else { return };
+
+        match &mut self.window {
+            None => self.window = Some(Period { from, until }),
+            Some(earlier) => {
+                // Only a WAL archive promises every moment, so only it has a gap between two lineages.
+                if is_continuous(lineage) {
+                    self.gaps.push((earlier.until, from));
+                }
+                earlier.until = until;
+            }
+        }
+        self.gaps.extend(&lineage.gaps);
+    }
+}
+
+/// Whether a lineage has a WAL archive, and so covers the times between its backups too.
+fn is_continuous(lineage: &Lineage) -> bool {
+    lineage.spec.backup_method() == Some(Method::Postgres)
+}
+
+/// See [`Assessment::method`].
+fn method_name(spec: &ServiceSpec) -> Option<&'static str> {
+    match spec.backup_method() {
+        Some(method) => Some(method.as_str()),
+        None if spec.has_own_archive() => Some("archive_command"),
+        None => None,
+    }
+}
+
+/// The verdict on an archive with a gap that no base backup follows (A3).
+fn assess_gap(spec: &ServiceSpec, gap: &Gap) -> Verdict {
+    let with_own_archive = spec.postgres().filter(|postgres| postgres.archive.is_some());
+    let remedy = match with_own_archive {
+        None => "Muster takes a backup as soon as the store works".to_owned(),
+        // With the key `pgbackrest`, the primary lists the backups and notices the new one.
+        Some(postgres) if postgres.settings.copy.pgbackrest.is_some() => "take a base backup".to_owned(),
+        Some(_) => format!("take a base backup, and then run 'musterctl backup dismiss-gap {}'", spec.name),
+    };
+
+    Condition::Gap.because(format!(
+        "the WAL archive lacks segment {}, so later commits cannot be restored; {remedy}",
+        gap.segment
+    ))
+}
+
+fn history_hint(job: &ServiceName) -> String {
+    format!("see 'musterctl job history {job}'")
+}
 
 impl State {
     /// Assesses every service that has data or backups, in the order of their names.
     #[must_use]
     pub fn assess_backups(&self, now: Timestamp) -> Vec<Assessment<'_>> {
-        let tables = &self.data_backups;
-        let with_data =
-            self.services.iter().filter(|(_, it)| !it.removing && it.spec.has_data()).map(|(name, _)| name);
-        let backed_up =
-            tables.lineages.iter().filter(|(_, it)| it.window.is_some()).map(|((name, _), _)| name);
-        with_data
-            .chain(backed_up)
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .map(|name| self.assess_backups_of(name, now))
-            .collect()
+        let mut names = BTreeSet::new();
+        for (name, service) in &self.services {
+            if !service.removing && service.spec.has_data() {
+                names.insert(name);
+            }
+        }
+        // Backups outlive their service (B11).
+        for ((name, _), lineage) in &self.data_backups.lineages {
+            if lineage.window.is_some() {
+                names.insert(name);
+            }
+        }
+
+        names.into_iter().map(|name| self.assess_backups_of(name, now)).collect()
     }
 
     /// Assesses the backups of one service.
     #[must_use]
     pub fn assess_backups_of<'a>(&'a self, service: &'a ServiceName, now: Timestamp) -> Assessment<'a> {
-        let mut window = None::<(Timestamp, Timestamp)>;
-        let mut gaps = Vec::new();
+        let mut coverage = Coverage::default();
+        let mut latest_lineage = None;
         for lineage in self.data_backups.lineages_of(service) {
-            let Some((from, until)) = lineage.window else { continue };
-            let is_continuous = lineage.spec.backup_method() == Some(Method::Postgres);
-            gaps.extend(window.map(|(_, end)| (end, from)).filter(|_| is_continuous));
-            gaps.extend(&lineage.gaps);
-            window = Some((window.map_or(from, |(first, _)| first), until));
+            coverage.add(lineage);
+            latest_lineage = Some(lineage.as_ref());
         }
-        let lineage = self.data_backups.lineages_of(service).next_back().map(AsRef::as_ref);
-        let spec =
-            self.services.get(service).filter(|it| !it.removing && it.spec.has_data()).map(|it| &it.spec);
-        let (condition, reason) =
-            spec.map_or((Condition::Closed, None), |spec| self.assess_service(spec, now));
-        let method = spec.or(lineage.map(|it| &it.spec)).and_then(|spec| {
-            spec.backup_method().map(Method::as_str).or(spec.has_own_archive().then_some("archive_command"))
-        });
-        Assessment { service, method, condition, reason, window, gaps, lineage }
+
+        let (method, verdict) = match self.services.get(service) {
+            Some(present) if !present.removing && present.spec.has_data() => {
+                (method_name(&present.spec), self.assess_service(&present.spec, now))
+            }
+            Some(_) | None => {
+                let last_method = latest_lineage.and_then(|lineage| method_name(&lineage.spec));
+                (last_method, Condition::Closed.without_reason())
+            }
+        };
+
+        Assessment {
+            service,
+            method,
+            condition: verdict.condition,
+            reason: verdict.reason,
+            window: coverage.window.map(|window| (window.from, window.until)),
+            gaps: coverage.gaps,
+            lineage: latest_lineage,
+        }
     }
 
     fn assess_service(&self, spec: &ServiceSpec, now: Timestamp) -> Verdict {
-        let name = &spec.name;
-        if let Some(gap) = self.open_gap(name) {
-            let remedy = match spec.postgres().filter(|it| it.archive.is_some()) {
-                None => "Muster takes a backup as soon as the store works".to_owned(),
-                Some(postgres) if postgres.settings.copy.pgbackrest.is_some() => {
-                    "take a base backup".to_owned()
-                }
-                Some(_) => format!("take a base backup, and then run 'musterctl backup dismiss-gap {name}'"),
-            };
-            let segment = &gap.gap.segment;
-            return because(
-                Condition::Gap,
-                format!(
-                    "the WAL archive lacks segment {segment}, so later commits cannot be restored; {remedy}"
-                ),
-            );
+        // These two apply to every WAL archive, also to one without a lineage (A3, A4).
+        if let Some(open) = self.open_gap(&spec.name) {
+            return assess_gap(spec, &open.gap);
         }
-        if let Some(fault) = self.archive_fault(name) {
-            return because(Condition::Failing, fault);
+        if let Some(fault) = self.archive_fault(&spec.name) {
+            return Condition::Failing.because(fault);
         }
-        if let Some(lineage) = self.data_backups.open_lineage(name) {
-            return self.assess_lineage(lineage, now);
-        }
-        let uncovered =
-            |reason: &str| because(Condition::Uncovered, format!("{reason}, or set backup = false"));
-        match spec.backup_method() {
-            _ if spec.backup.is_disabled => (Condition::Disabled, None),
-            None if spec.has_own_archive() => (Condition::External, None),
-            None if spec.mode.is_promotable() => {
-                uncovered("its role has no commands dump and load; add them")
-            }
-            None => uncovered(&format!("{HOST_DATA}; use a replicated volume")),
-            Some(_) if self.data_backups.enabled().is_none() => {
-                uncovered("backups are not enabled; run 'musterctl backup enable'")
-            }
-            Some(_) if self.covered_data(name).is_none() => because(Condition::Pending, "it has no data yet"),
-            Some(_) => because(
-                Condition::Failing,
-                format!("the repository has {} lineages; lower backup.keep", super::MAX_LINEAGES),
-            ),
+
+        match self.data_backups.open_lineage(&spec.name) {
+            Some(lineage) => self.assess_lineage(lineage, now),
+            None => self.assess_without_lineage(spec),
         }
     }
 
     /// A failed probe of the archive on any instance, that of the primary first.
     fn archive_fault(&self, name: &ServiceName) -> Option<String> {
-        let members = self.replica_sets.get(name)?.members.values().filter_map(|member| member.node);
-        let probe = probe::Probe::of(probe::kind::ARCHIVE_READ, name);
-        self.primary_node(name).into_iter().chain(members).find_map(|node| {
-            Some(format!(
-                "the archive fails on {}: {}",
-                self.name_of(node),
-                self.probe(node, &probe)?.failure()?
-            ))
-        })
+        let set = self.replica_sets.get(name)?;
+        let member_nodes = set.members.values().filter_map(|member| member.node);
+        let probe = Probe::of(probe::kind::ARCHIVE_READ, name);
+
+        for node in self.primary_node(name).into_iter().chain(member_nodes) {
+            if let Some(outcome) = self.probe(node, &probe)
+                && let Some(failure) = outcome.failure()
+            {
+                return Some(format!("the archive fails on {}: {failure}", self.name_of(node)));
+            }
+        }
+        None
     }
 
-    fn assess_lineage(&self, lineage: &Lineage, now: Timestamp) -> Verdict {
-        let name = &lineage.spec.name;
-        let backup_job = JobKind::Backup.job_name(name);
-        // A stopped PostgreSQL has archived its WAL. Other data may have changed between its last backup and its stop.
-        let is_continuous = lineage.spec.backup_method() == Some(Method::Postgres);
-        let is_running = self.services.get(name).is_some_and(|service| service.wanted);
-        let explain = |job: &ServiceName| format!("see 'musterctl job history {job}'");
-        if let Some(cause) = self.job_failure(lineage, JobKind::Backup, lineage.backup_failure.as_ref()) {
-            return because(Condition::Failing, format!("the latest backup job has failed: {cause}"));
+    /// Explains why a service with data has no open lineage (A5, B7).
+    fn assess_without_lineage(&self, spec: &ServiceSpec) -> Verdict {
+        let uncovered =
+            |reason: &str| Condition::Uncovered.because(format!("{reason}, or set backup = false"));
+
+        if spec.backup.is_disabled {
+            return Condition::Disabled.without_reason();
         }
-        let Some((backup, (_, until))) = lineage.backup.as_ref().zip(lineage.window) else {
-            return match self.is_overdue(&backup_job, lineage.since, now) {
-                true => because(
-                    Condition::Stale,
-                    format!(
-                        "it still has no backup; check that it runs, restart it, and {}",
-                        explain(&backup_job)
-                    ),
-                ),
-                false => because(Condition::Pending, "waiting for the first backup of its present data"),
+
+        if spec.backup_method().is_none() {
+            return if spec.has_own_archive() {
+                Condition::External.without_reason()
+            } else if spec.mode.is_promotable() {
+                uncovered("its role has no commands dump and load; add them")
+            } else {
+                uncovered(&format!("{HOST_DATA}; use a replicated volume"))
             };
+        }
+
+        if self.data_backups.enabled().is_none() {
+            return uncovered("backups are not enabled; run 'musterctl backup enable'");
+        }
+        if self.covered_data(&spec.name).is_none() {
+            return Condition::Pending.because("it has no data yet");
+        }
+
+        // Covered data gets a lineage at once, unless the limit is reached.
+        Condition::Failing.because(format!("the repository has {MAX_LINEAGES} lineages; lower backup.keep"))
+    }
+
+    /// Assesses an open lineage. Failed jobs come first, then the age of the backups, and then their test.
+    fn assess_lineage(&self, lineage: &Lineage, now: Timestamp) -> Verdict {
+        if let Some(cause) = self.job_failure(lineage, JobKind::Backup, lineage.backup_failure.as_deref()) {
+            return Condition::Failing.because(format!("the latest backup job has failed: {cause}"));
+        }
+
+        let Some(backup) = &lineage.backup else { return self.assess_first_backup(lineage, now) };
+        let Some((_, recovery_point)) = lineage.window else { return self.assess_first_backup(lineage, now) };
+
+        // A test that cannot be attempted ends as a failed run too, but says nothing about the backup.
+        let test_obstacle = match lineage.test_failure {
+            Some(_) => None,
+            None => lineage.test_obstacle.as_deref(),
         };
-        let obstacle = lineage.test_obstacle.as_ref().filter(|_| lineage.test_failure.is_none());
-        let failure = self.job_failure(lineage, JobKind::Test, lineage.test_failure.as_ref());
-        if let Some(cause) = failure.filter(|_| obstacle.is_none()) {
-            return because(Condition::Failing, format!("the latest restore test has failed: {cause}"));
-        }
-        if is_running && is_continuous && now.since(until) > ARCHIVE_AGE {
-            return because(
-                Condition::Stale,
-                format!(
-                    "commits after {} are not known to be archived; check the store, and see 'musterctl service logs {name}'",
-                    UtcTime(until.0)
-                ),
-            );
-        } else if (is_running || !is_continuous)
-            && self
-                .first_tick_after(&backup_job, backup.time)
-                .is_some_and(|due| self.is_overdue(&backup_job, due, now))
+        if test_obstacle.is_none()
+            && let Some(cause) = self.job_failure(lineage, JobKind::Test, lineage.test_failure.as_deref())
         {
-            return because(
-                Condition::Stale,
-                format!(
-                    "a scheduled backup is overdue, and the latest is from {}; {}",
-                    UtcTime(backup.time.0),
-                    explain(&backup_job)
-                ),
-            );
+            return Condition::Failing.because(format!("the latest restore test has failed: {cause}"));
         }
-        match obstacle {
-            Some(obstacle) => {
-                because(Condition::Untested, format!("the restore test cannot run: {obstacle}"))
-            }
+
+        if let Some(reason) = self.staleness(lineage, backup.time, recovery_point, now) {
+            return Condition::Stale.because(reason);
+        }
+
+        match test_obstacle {
+            Some(obstacle) => Condition::Untested.because(format!("the restore test cannot run: {obstacle}")),
             None => self.assess_test(lineage, now),
         }
     }
 
-    fn is_overdue(&self, job: &ServiceName, due: Timestamp, now: Timestamp) -> bool {
-        let has_begun = self.job(job).and_then(|job| job.current()?.open_attempt()).is_some();
-        now.since(due) > if has_begun { RUN_TIME } else { START_TIME }
+    /// The condition of a lineage without a backup, which has been due since the lineage began (B9).
+    fn assess_first_backup(&self, lineage: &Lineage, now: Timestamp) -> Verdict {
+        let job = JobKind::Backup.job_name(&lineage.spec.name);
+        if !self.is_overdue(&job, lineage.since, now) {
+            return Condition::Pending.because("waiting for the first backup of its present data");
+        }
+
+        let hint = history_hint(&job);
+        Condition::Stale
+            .because(format!("it still has no backup; check that it runs, restart it, and {hint}"))
+    }
+
+    /// Why the backups of a lineage are too old, if they are (B13).
+    fn staleness(
+        &self,
+        lineage: &Lineage,
+        latest_backup: Timestamp,
+        recovery_point: Timestamp,
+        now: Timestamp,
+    ) -> Option<String> {
+        let name = &lineage.spec.name;
+
+        if is_continuous(lineage) {
+            // A stopped PostgreSQL has archived its WAL. Other data may have changed between its last backup and its stop.
+            let is_running = self.services.get(name).is_some_and(|service| service.wanted);
+            if !is_running {
+                return None;
+            }
+            if now.since(recovery_point) > ARCHIVE_AGE {
+                return Some(format!(
+                    "commits after {} are not known to be archived; check the store, and see \
+                     'musterctl service logs {name}'",
+                    UtcTime(recovery_point.0)
+                ));
+            }
+        }
+
+        let job = JobKind::Backup.job_name(name);
+        let due = self.first_tick_after(&job, latest_backup)?;
+        if !self.is_overdue(&job, due, now) {
+            return None;
+        }
+        Some(format!(
+            "a scheduled backup is overdue, and the latest is from {}; {}",
+            UtcTime(latest_backup.0),
+            history_hint(&job)
+        ))
     }
 
     /// The condition of a lineage with a recent backup.
     fn assess_test(&self, lineage: &Lineage, now: Timestamp) -> Verdict {
-        let test_job = JobKind::Test.job_name(&lineage.spec.name);
-        let saved = self.data_backups.enabled().and_then(|it| it.state_saved);
-        let untested_since =
-            lineage.gaps.last().map(|(_, end)| *end).or(lineage.window.map(|(from, _)| from));
-        let due = lineage.current_test().map(|test| test.time.plus(TEST_INTERVAL)).or(untested_since);
-        if due.is_some_and(|due| self.is_overdue(&test_job, due, now)) {
-            because(
-                Condition::Untested,
-                format!("its restore test is overdue; see 'musterctl job history {test_job}'"),
-            )
-        } else if lineage.current_test().is_none() {
-            because(Condition::Pending, "waiting for the restore test")
-        } else if !saved.is_some_and(|(revision, _)| lineage.is_in_state(revision)) {
-            because(Condition::Pending, "waiting for the backup of the cluster's state")
+        let job = JobKind::Test.job_name(&lineage.spec.name);
+        let passed_test = lineage.current_test();
+
+        // B12: a test is due weekly, after a gap, and after the first backup.
+        let due = if let Some(test) = passed_test {
+            Some(test.time.plus(TEST_INTERVAL))
+        } else if let Some((_, gap_end)) = lineage.gaps.last() {
+            Some(*gap_end)
         } else {
-            (Condition::Ok, None)
+            lineage.window.map(|(from, _)| from)
+        };
+        if due.is_some_and(|due| self.is_overdue(&job, due, now)) {
+            return Condition::Untested
+                .because(format!("its restore test is overdue; {}", history_hint(&job)));
         }
+        if passed_test.is_none() {
+            return Condition::Pending.because("waiting for the restore test");
+        }
+
+        // B5: a rebuilt cluster finds only the backups that its saved state knows.
+        let saved_state = self.data_backups.enabled().and_then(|repository| repository.state_saved);
+        if !saved_state.is_some_and(|(revision, _)| lineage.is_in_state(revision)) {
+            return Condition::Pending.because("waiting for the backup of the cluster's state");
+        }
+
+        Condition::Ok.without_reason()
+    }
+
+    /// Whether the run that was due at `due` has not begun in time, or has not ended in time.
+    fn is_overdue(&self, job: &ServiceName, due: Timestamp, now: Timestamp) -> bool {
+        let current_run = self.job(job).and_then(|job| job.current());
+        let has_begun = current_run.is_some_and(|run| run.open_attempt().is_some());
+
+        let limit = if has_begun { RUN_TIME } else { START_TIME };
+        now.since(due) > limit
     }
 
     /// The reported failure, or else that of a run which could not report.
-    fn job_failure(&self, lineage: &Lineage, kind: JobKind, reported: Option<&String>) -> Option<String> {
+    fn job_failure(&self, lineage: &Lineage, kind: JobKind, reported: Option<&str>) -> Option<String> {
         let name = kind.job_name(&lineage.spec.name);
         if !self.data_backups.jobs.contains_key(&name) {
             return Some(format!(
-                "the job {name} cannot be created; remove the service of that name, or any other if the cluster is full"
+                "the job {name} cannot be created; remove the service of that name, or any other if the \
+                 cluster is full"
             ));
         }
-        reported.cloned().or_else(|| {
-            let result = &self
-                .job(&name)?
-                .last_run
-                .as_ref()
-                .filter(|run| run.id >= lineage.created)?
-                .end
-                .as_ref()?
-                .result;
-            (result.outcome == RunOutcome::Failed)
-                .then(|| format!("{}; see 'musterctl service logs {name}'", result.message))
-        })
+        if let Some(reported) = reported {
+            return Some(reported.to_owned());
+        }
+
+        let last_run = self.job(&name)?.last_run.as_ref()?;
+        // The job outlives a lineage, so that run may have worked for the previous one.
+        if last_run.id < lineage.created {
+            return None;
+        }
+
+        let result = &last_run.end.as_ref()?.result;
+        if result.outcome != RunOutcome::Failed {
+            return None;
+        }
+        Some(format!("{}; see 'musterctl service logs {name}'", result.message))
     }
 
-    /// The earliest scheduled time after `time`. The job's history has every tick, also while the job is stopped.
+    /// The earliest scheduled time after `time` and after the job's last success. The job's history has every tick, also
+    /// while the job is stopped.
     fn first_tick_after(&self, job: &ServiceName, time: Timestamp) -> Option<Timestamp> {
         let job = self.job(job)?;
-        let past = job.history.iter().flat_map(|entry| match entry {
-            // The clock of the job's host may be behind the leader's.
-            HistoryEntry::Run(run) => [run.tick.filter(|_| job.last_success < Some(run.queued)), None],
-            HistoryEntry::Skipped { ticks, .. } => [Some(ticks.first), Some(ticks.last)],
-            HistoryEntry::Unknown { .. } => [None; 2],
-        });
-        let time = time.max(job.last_success.unwrap_or_default());
-        past.chain(job.queue.iter().map(|run| run.tick))
-            .flatten()
-            .map(|tick| tick.at)
-            .filter(|at| *at > time)
-            .min()
-    }
 
-    /// All problems of the repository, of the services' backups, and of restores.
-    #[must_use]
-    pub fn backup_problems(&self, now: Timestamp) -> Vec<Problem> {
-        let mut problems = Vec::from_iter(self.repository_problem(now));
-        for Assessment { service, condition, reason, .. } in self.assess_backups(now) {
-            let (kind, text) = match condition {
-                Condition::Gap => (kind::ARCHIVE_GAP, "has a gap in its backups"),
-                Condition::Failing => (kind::BACKUP_FAILING, "may not be restorable"),
-                Condition::Stale => (kind::BACKUP_STALE, "has no recent backup"),
-                Condition::Untested => (kind::BACKUP_UNTESTED, "has an untested backup"),
-                Condition::Uncovered => (kind::NO_BACKUP, "has data without a backup"),
-                Condition::Ok if self.services.get(service).is_some_and(|it| it.spec.has_data_on_hosts()) => {
-                    let message = format!(
-                        "only the replicated volumes of service {service} have a backup: {HOST_DATA}; move that data to a volume"
-                    );
-                    problems.push(Problem::new(kind::NO_BACKUP, message).of(service));
-                    continue;
+        let mut ticks = Vec::new();
+        for entry in &job.history {
+            match entry {
+                // The clock of the job's host may be behind the leader's, so a backup can seem to precede its own tick.
+                HistoryEntry::Run(run) => {
+                    let has_succeeded_since = job.last_success.is_some_and(|success| success >= run.queued);
+                    if !has_succeeded_since && let Some(tick) = run.tick {
+                        ticks.push(tick);
+                    }
                 }
-                Condition::Ok
-                | Condition::Pending
-                | Condition::Disabled
-                | Condition::External
-                | Condition::Closed => continue,
-            };
-            problems.push(
-                Problem::new(kind, format!("service {service} {text}: {}", reason.unwrap_or_default()))
-                    .of(service),
-            );
-        }
-        for (service, restore) in &self.data_backups.restores {
-            if restore.lacks_data && restore.stage == RestoreStage::Failed {
-                let message = format!(
-                    "service {service} has no data, because its restore has failed: {}",
-                    restore.message
-                );
-                problems.push(Problem::new(kind::RESTORE_FAILED, message).of(service));
-            } else if let Some(obstacle) = self.restore_wait(service) {
-                let message = format!(
-                    "the restore of service {service} is {obstacle}, or cancel it with 'musterctl service restore {service} --rollback'"
-                );
-                problems.push(Problem::new(kind::RESTORE_BLOCKED, message).of(service));
-            } else if restore.stage.keeps_data() {
-                let message = format!("service {service} keeps unused data of its last restore");
-                problems.push(Problem::new(kind::RESTORE_KEEPS_DATA, message).of(service));
+                HistoryEntry::Skipped { ticks: skipped, .. } => ticks.extend([skipped.first, skipped.last]),
+                HistoryEntry::Unknown { .. } => {}
             }
         }
-        problems.extend(self.undone_release_problems());
-        problems
-    }
+        ticks.extend(job.queue.iter().filter_map(|run| run.tick));
 
-    fn repository_problem(&self, now: Timestamp) -> Option<Problem> {
-        let repository = self.data_backups.enabled().filter(|_| !self.is_held())?;
-        if let Some(cause) = &repository.failure {
-            return Some(Problem::new(kind::BACKUP_FAILING, format!("the backup repository fails: {cause}")));
-        }
-        let saved = repository.state_saved.map_or(repository.since, |(_, time)| time);
-        let message =
-            || format!("the cluster's state has not been saved to the repository since {}", UtcTime(saved.0));
-        (now.since(saved) > STATE_INTERVAL + START_TIME).then(|| Problem::new(kind::BACKUP_STALE, message()))
+        let covered_until = time.max(job.last_success.unwrap_or_default());
+        ticks.into_iter().map(|tick| tick.at).filter(|at| *at > covered_until).min()
     }
 }

@@ -31,6 +31,13 @@ fn is_word(text: &str) -> bool {
     !matches!(text, "" | "." | "..") && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 }
 
+fn check_path(path: &str) -> Result<(), String> {
+    if !path.split('/').all(is_word) {
+        return Err("the path is invalid; use names of letters, digits, '-', '_' and '.'".to_owned());
+    }
+    Ok(())
+}
+
 impl Location {
     /// Parses the URL. No part of the result needs quoting in a configuration file or a shell.
     ///
@@ -38,29 +45,34 @@ impl Location {
     /// The cause and the remedy. The URL is not quoted, because it may contain a key by mistake.
     pub fn store(&self) -> Result<Store<'_>, String> {
         const FORM: &str = "use https://HOST/BUCKET or the absolute path of a mounted directory";
+
         let url = self.url.trim_end_matches('/');
         if url.len() > MAX_URL_BYTES {
             return Err(format!("the URL has more than {MAX_URL_BYTES} bytes; use a shorter path"));
-        } else if self.ca.as_ref().is_some_and(|ca| ca.len() > MAX_CA_BYTES) {
+        }
+        if self.ca.as_ref().is_some_and(|ca| ca.len() > MAX_CA_BYTES) {
             return Err(format!("the CA file has more than {MAX_CA_BYTES} bytes; keep only the store's CA"));
         }
-        let check_path = |path: &str| match path.split('/').all(is_word) {
-            true => Ok(()),
-            false => Err("the path is invalid; use names of letters, digits, '-', '_' and '.'".to_owned()),
-        };
+
         if let Some(path) = url.strip_prefix('/') {
-            return check_path(path).map(|()| Store::Directory(url));
+            check_path(path)?;
+            return Ok(Store::Directory(url));
         }
+
         let rest =
             url.strip_prefix("https://").ok_or(format!("the URL's scheme is not supported; {FORM}"))?;
         let (server, path) = rest.split_once('/').ok_or(format!("the URL names no bucket; {FORM}"))?;
         let (host, port) = server.split_once(':').unwrap_or((server, "443"));
-        let port = port.parse().ok().filter(|port| *port > 0 && is_word(host));
-        let port = port.ok_or("the URL's server is invalid; use HOST or HOST:PORT, without keys")?;
+        let port = match port.parse::<u16>() {
+            Ok(port) if port > 0 && is_word(host) => port,
+            _ => return Err("the URL's server is invalid; use HOST or HOST:PORT, without keys".to_owned()),
+        };
+
         check_path(path)?;
         if !is_word(&self.region) || self.region.len() > MAX_URL_BYTES {
             return Err("the region is invalid; use a name such as us-east-1".to_owned());
         }
+
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         Ok(Store::S3 { host, port, bucket, prefix })
     }

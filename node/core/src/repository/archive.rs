@@ -71,15 +71,20 @@ impl State {
     /// [`ArchiveGap::archive`] for the archive that a database fills now.
     pub(crate) fn archive_id(&self, service: &ServiceName) -> Option<&String> {
         let set = self.replica_sets.get(service)?;
-        let own = self.services.get(service)?.spec.has_own_archive().then_some(&set.id);
-        own.or_else(|| Some(&self.data_backups.open_lineage(service)?.path))
+        if self.services.get(service)?.spec.has_own_archive() {
+            return Some(&set.id);
+        }
+        self.data_backups.open_lineage(service).map(|lineage| &lineage.path)
     }
 
     /// The primary's report about that archive.
     pub(crate) fn archive_report(&self, service: &ServiceName) -> Option<&ArchiveReport> {
         let set = self.replica_sets.get(service)?;
         let report = set.primary_report()?.archive.as_ref()?;
-        (report.lineage.as_ref().unwrap_or(&set.id) == self.archive_id(service)?).then_some(report)
+
+        // After a change of the lineage, the report may still describe the previous one.
+        let reported_archive = report.lineage.as_ref().unwrap_or(&set.id);
+        (reported_archive == self.archive_id(service)?).then_some(report)
     }
 
     /// The gap in that archive, unless a base backup follows it.

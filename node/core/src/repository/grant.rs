@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::{Access, DataSource, JobKind, JobOrder, Keys, Location, RestoreStage, Work};
+use super::{Access, DataSource, JobKind, JobOrder, Keys, Lineage, Location, RestoreStage, Work};
 use crate::id::{Generation, NodeId, SecretName, ServiceName, SlotId, TaskName};
 use crate::spec::ServiceSpec;
 use crate::spec::replication::NODE_PLACEHOLDER;
@@ -15,7 +15,16 @@ pub struct Grant {
     pub secret: SecretName,
     location: Location,
     path: String,
-    job: Option<(String, DataSource, Work)>,
+    /// `None` for a database.
+    job: Option<GrantedJob>,
+}
+
+/// A [`JobOrder`] without its credentials.
+#[derive(Debug)]
+struct GrantedJob {
+    service: String,
+    data: DataSource,
+    work: Work,
 }
 
 #[derive(Serialize)]
@@ -31,25 +40,38 @@ impl Grant {
     pub fn open(self, keys: &Keys) -> impl Serialize + use<> {
         let access = keys.lineage_access(&self.location, &self.path);
         match self.job {
-            Some((service, data, work)) => Opened::Job(Box::new(JobOrder { service, access, data, work })),
+            Some(GrantedJob { service, data, work }) => {
+                Opened::Job(Box::new(JobOrder { service, access, data, work }))
+            }
             None => Opened::Database(access),
         }
     }
 }
 
+/// The data of a service on one node.
 fn data_source(state: &State, spec: &ServiceSpec, node: NodeId) -> DataSource {
-    let fill = |path: &mut String| *path = path.replace(NODE_PLACEHOLDER, &state.name_of(node));
-    let task = spec.replicated_task();
-    if let Some(mut postgres) = spec.postgres().cloned() {
-        std::iter::once(&mut postgres.data).chain(&mut postgres.directories.wal).for_each(fill);
-        DataSource::Postgres(Box::new(postgres))
-    } else if let Some((mut role, exec)) = task.and_then(|task| task.role.clone().zip(task.driver.as_exec()))
-    {
-        fill(&mut role.data);
-        DataSource::Role { role, secret_variables: exec.secrets.keys().cloned().collect() }
-    } else {
-        DataSource::Volumes(state.volume_data(spec, node))
+    let node_name = state.name_of(node);
+    let fill_in_node = |path: &mut String| *path = path.replace(NODE_PLACEHOLDER, &node_name);
+
+    if let Some(postgres) = spec.postgres() {
+        let mut postgres = postgres.clone();
+        fill_in_node(&mut postgres.data);
+        if let Some(wal) = &mut postgres.directories.wal {
+            fill_in_node(wal);
+        }
+        return DataSource::Postgres(Box::new(postgres));
     }
+
+    if let Some(task) = spec.replicated_task()
+        && let Some(role) = &task.role
+        && let Some(exec) = task.driver.as_exec()
+    {
+        let mut role = role.clone();
+        fill_in_node(&mut role.data);
+        return DataSource::Role { role, secret_variables: exec.secrets.keys().cloned().collect() };
+    }
+
+    DataSource::Volumes(state.volume_data(spec, node))
 }
 
 impl State {
@@ -62,30 +84,45 @@ impl State {
         generation: Generation,
         task: &TaskName,
     ) -> Option<Grant> {
-        let placement =
-            self.slots.get(slot)?.placement(generation).filter(|it| it.node == node && !it.is_revoking())?;
+        let placement = self.slots.get(slot)?.placement(generation)?;
+        if placement.node != node || placement.is_revoking() {
+            return None;
+        }
+
+        // A database uses its own lineage, for its WAL.
         let tasks = &self.services.get(&slot.service)?.declaration_of(placement).tasks;
-        let driver = &tasks.iter().find(|it| it.name == *task)?.driver;
+        let driver = &tasks.iter().find(|declared| declared.name == *task)?.driver;
         if driver.as_postgres().is_some() {
             return self.lineage_grant(&slot.service, None);
         }
+
+        // Any other task must be the current attempt of a generated job.
         let (service, kind) = self.current_backup_job(&slot.service, node, generation)?;
         let spec = &self.services.get(service)?.spec;
         let data = data_source(self, spec, node);
-        let lineage = self.data_backups.open_lineage(service);
         let work = match kind {
             JobKind::Restore => return self.restore_grant(service, node, data),
-            JobKind::Test => Work::Test(lineage?.backup.clone()?),
-            JobKind::Backup => Work::Backup {
-                keep: spec.backup.keep_or_default(),
-                tested: lineage?.test.as_ref().map(|test| test.label.clone()),
-                is_regular: self.job(&slot.service)?.current()?.tick.is_some()
-                    || (self.open_gap(service).is_none()
-                        && self.archive_report(service).is_none_or(|it| !it.needs_backup)),
-                is_independent: lineage?.test_failure.is_some(),
-            },
+            JobKind::Test => Work::Test(self.data_backups.open_lineage(service)?.backup.clone()?),
+            JobKind::Backup => self.backup_work(&slot.service, service, spec)?,
         };
-        self.lineage_grant(service, Some((service.to_string(), data, work)))
+        self.lineage_grant(service, Some(GrantedJob { service: service.to_string(), data, work }))
+    }
+
+    /// The work of the current run of a service's backup job.
+    fn backup_work(&self, job: &ServiceName, service: &ServiceName, spec: &ServiceSpec) -> Option<Work> {
+        let lineage = self.data_backups.open_lineage(service)?;
+
+        // B9: a run without a tick counts as an operator's, unless the archive has a reason for it.
+        let is_scheduled = self.job(job)?.current()?.tick.is_some();
+        let archive_needs_backup = self.open_gap(service).is_some()
+            || self.archive_report(service).is_some_and(|report| report.needs_backup);
+
+        Some(Work::Backup {
+            keep: spec.backup.keep_or_default(),
+            tested: lineage.test.as_ref().map(|test| test.label.clone()),
+            is_regular: is_scheduled || !archive_needs_backup,
+            is_independent: lineage.test_failure.is_some(),
+        })
     }
 
     /// The purpose of an attempt of a generated job, unless it was begun for an earlier lineage or restore.
@@ -96,24 +133,28 @@ impl State {
         generation: Generation,
     ) -> Option<(&ServiceName, JobKind)> {
         let (service, kind) = self.data_backups.jobs.get(job)?;
-        self.slots
-            .get(&SlotId { service: job.clone(), index: 0 })?
-            .placement(generation)
-            .filter(|it| it.node == node)?;
+        let slot = self.slots.get(&SlotId { service: job.clone(), index: 0 })?;
+        if slot.placement(generation)?.node != node {
+            return None;
+        }
+
         let begun = match kind {
             JobKind::Backup | JobKind::Test => self.data_backups.open_lineage(service)?.created,
             JobKind::Restore => {
-                self.data_backups
-                    .restores
-                    .get(service)
-                    .filter(|it| it.stage == RestoreStage::Preparing && it.prepared.is_none())?
-                    .request
+                let restore = self.data_backups.restores.get(service)?;
+                if restore.stage != RestoreStage::Preparing || restore.prepared.is_some() {
+                    return None;
+                }
+                restore.request
             }
         };
-        (self.job(job)?.current()?.id >= begun).then_some((service, *kind))
+
+        // The ID of a run is the revision that queued it.
+        let run = self.job(job)?.current()?;
+        (run.id >= begun).then_some((service, *kind))
     }
 
-    fn lineage_grant(&self, service: &ServiceName, job: Option<(String, DataSource, Work)>) -> Option<Grant> {
+    fn lineage_grant(&self, service: &ServiceName, job: Option<GrantedJob>) -> Option<Grant> {
         let repository = self.data_backups.enabled()?;
         let lineage = self.data_backups.open_lineage(service)?;
         Some(Grant {
@@ -127,12 +168,16 @@ impl State {
     fn restore_grant(&self, service: &ServiceName, node: NodeId, data: DataSource) -> Option<Grant> {
         let restore = self.data_backups.restores.get(service)?;
         let source = restore.source.clone();
-        let writer =
-            self.written_lineage(&source.path).filter(|it| self.primary_node(&it.spec.name) == Some(node));
-        let primary = writer.and_then(|lineage| {
-            let DataSource::Postgres(spec) = data_source(self, &lineage.spec, node) else { return None };
+
+        // Beside the primary that writes the lineage, the job can archive the latest commits first (B14).
+        let primary = if let Some(lineage) = self.written_lineage(&source.path)
+            && self.primary_node(&lineage.spec.name) == Some(node)
+            && let DataSource::Postgres(spec) = data_source(self, &lineage.spec, node)
+        {
             Some(spec)
-        });
+        } else {
+            None
+        };
         let work = Work::Restore {
             data: restore.data.clone(),
             to: restore.to,
@@ -141,24 +186,16 @@ impl State {
             primary,
             wal_end: source.wal_end,
         };
-        Some(Grant {
-            secret: if source.is_foreign {
-                SecretName::foreign_repository()
-            } else {
-                SecretName::repository()
-            },
-            location: source.location,
-            path: source.path,
-            job: Some((service.to_string(), data, work)),
-        })
+
+        let secret =
+            if source.is_foreign { SecretName::foreign_repository() } else { SecretName::repository() };
+        let job = GrantedJob { service: service.to_string(), data, work };
+        Some(Grant { secret, location: source.location, path: source.path, job: Some(job) })
     }
 
     /// The lineage with this path, if it is open.
-    pub(crate) fn written_lineage(&self, path: &str) -> Option<&super::Lineage> {
-        self.data_backups
-            .lineages
-            .values()
-            .map(AsRef::as_ref)
-            .find(|it| it.path == path && it.closed.is_none())
+    pub(crate) fn written_lineage(&self, path: &str) -> Option<&Lineage> {
+        let mut lineages = self.data_backups.lineages.values().map(AsRef::as_ref);
+        lineages.find(|lineage| lineage.path == path && lineage.closed.is_none())
     }
 }

@@ -1,6 +1,6 @@
 //! The hosts because of which a restore could stop a service, but not start it again (B18).
 
-use crate::id::{NodeId, ServiceName, SlotId};
+use crate::id::{NodeId, ServiceName};
 use crate::repository::{JobKind, RestoreStage};
 use crate::state::slot::{Phase, Placement};
 use crate::state::{State, features};
@@ -9,11 +9,13 @@ impl State {
     /// The placements that must have stopped before a service's data is exchanged.
     pub(crate) fn users_of_data(&self, service: &ServiceName) -> Vec<&Placement> {
         let users = [service.clone(), JobKind::Backup.job_name(service), JobKind::Restore.job_name(service)];
+
         let mut placements = Vec::new();
         for user in &users {
-            let indexes = self.slots_of(user).map(|(id, _)| id.index);
-            let slots = indexes.filter_map(|index| self.slots.get(&SlotId { service: user.clone(), index }));
-            placements.extend(slots.flat_map(|slot| &slot.placements).filter(|it| it.session.is_some()));
+            // The second lookup borrows only from the state, unlike `slots_of`.
+            for slot in self.slots_of(user).filter_map(|(id, _)| self.slots.get(id)) {
+                placements.extend(slot.placements.iter().filter(|placement| placement.session.is_some()));
+            }
         }
         placements
     }
@@ -28,13 +30,16 @@ impl State {
         if !self.has_features(features::LEVEL_19_SAFE_RESTORES) {
             return None;
         }
+
         for placement in self.users_of_data(service) {
+            if let Some(obstacle) = self.missing_agent(placement.node) {
+                return Some(obstacle);
+            }
             // Maintenance prevents only a stop that has not begun.
-            let is_kept = placement.phase == Phase::Active;
-            let obstacle = self.missing_agent(placement.node);
-            let obstacle = if is_kept { obstacle.or(self.maintenance(placement.node)) } else { obstacle };
-            if obstacle.is_some() {
-                return obstacle;
+            if placement.phase == Phase::Active
+                && let Some(obstacle) = self.maintenance(placement.node)
+            {
+                return Some(obstacle);
             }
         }
 
@@ -53,13 +58,16 @@ impl State {
         if !self.has_features(features::LEVEL_19_SAFE_RESTORES) {
             return None;
         }
-        let kept = self.data_backups.restores.get(service).and_then(|restore| restore.kept.as_ref());
-        let members = kept.into_iter().flat_map(|set| set.members.values());
-        let hosts = members.filter(|member| member.read_only.is_none()).filter_map(|member| member.node);
-        let mut connected = hosts.filter(|node| self.session_of(*node).is_some());
+        if let Some(obstacle) = self.data_switch_obstacle(service, None) {
+            return Some(obstacle);
+        }
 
-        self.data_switch_obstacle(service, None)
-            .or_else(|| connected.find_map(|node| self.maintenance(node).or(self.missing_agent(node))))
+        let kept = self.data_backups.restores.get(service)?.kept.as_ref()?;
+        let ordinary_members = kept.members.values().filter(|member| member.read_only.is_none());
+        ordinary_members
+            .filter_map(|member| member.node)
+            .filter(|node| self.session_of(*node).is_some())
+            .find_map(|node| self.maintenance(node).or(self.missing_agent(node)))
     }
 
     /// The obstacle for which a restore with prepared data waits.
@@ -78,9 +86,9 @@ impl State {
     fn missing_agent(&self, node: NodeId) -> Option<String> {
         let session = self.session_of(node)?;
         // A deferred close happens as soon as a stop waits for it.
-        let is_missing = session.agent_gone.is_some() && session.deferred_close.is_none();
-        is_missing.then(|| {
-            format!("the agent on {} is down; start it, or switch that host off", self.name_of(node))
-        })
+        if session.agent_gone.is_none() || session.deferred_close.is_some() {
+            return None;
+        }
+        Some(format!("the agent on {} is down; start it, or switch that host off", self.name_of(node)))
     }
 }

@@ -160,26 +160,43 @@ impl DataBackups {
     /// # Errors
     /// The cause and the remedy, if no backup covers that time.
     pub fn lineage_at(&self, service: &ServiceName, to: Option<Timestamp>) -> Result<&Lineage, String> {
-        let backed_up = || self.lineages_of(service).filter_map(|it| Some((it.as_ref(), it.window?.0)));
-        let (_, oldest) = backed_up().next().ok_or("it has no backup; see 'musterctl backup status'")?;
+        // The lineages with a backup, each with the earliest time that it can restore.
+        let mut backed_up = Vec::new();
+        for lineage in self.lineages_of(service) {
+            if let Some((from, _)) = lineage.window {
+                backed_up.push((lineage.as_ref(), from));
+            }
+        }
+        let (_, oldest) = backed_up.first().ok_or("it has no backup; see 'musterctl backup status'")?;
+
         // After a rollback, the latest lineage with a backup can be that of the abandoned data.
-        let present = self.lineages_of(service).next_back().filter(|_| to.is_none()).map(|it| &it.data);
-        if let Some((lineage, _)) = backed_up().rfind(|(it, _)| Some(&it.data) == present) {
+        if to.is_none()
+            && let Some(present) = self.lineages_of(service).next_back()
+            && let Some(&(lineage, _)) = backed_up.iter().rfind(|(lineage, _)| lineage.data == present.data)
+        {
             return Ok(lineage);
         }
+
         let time = to.unwrap_or(Timestamp(u64::MAX));
-        let (lineage, _) = backed_up().rfind(|(_, from)| *from <= time).ok_or_else(|| {
-            format!("its backups begin at {}; choose a later time", UtcTime(oldest.0.next_multiple_of(1000)))
-        })?;
+        let Some(&(lineage, _)) = backed_up.iter().rfind(|(_, from)| *from <= time) else {
+            let first_second = UtcTime(oldest.0.next_multiple_of(1000));
+            return Err(format!("its backups begin at {first_second}; choose a later time"));
+        };
+
         // Between two lineages, the service had data that no backup holds.
-        match lineage.closed.filter(|closed| to.is_some() && *closed < time) {
-            None => Ok(lineage),
-            Some(closed) => Err(format!(
+        if let Some(to) = to
+            && let Some(closed) = lineage.closed
+            && closed < to
+        {
+            let covered_until = lineage.window.map_or(closed, |(_, until)| until);
+            return Err(format!(
                 "no backup covers {}; choose a time up to {}, or see 'musterctl backup status'",
-                UtcTime(time.0),
-                UtcTime(lineage.window.map_or(closed, |(_, until)| until).0)
-            )),
+                UtcTime(to.0),
+                UtcTime(covered_until.0)
+            ));
         }
+
+        Ok(lineage)
     }
 }
 
@@ -198,9 +215,15 @@ impl State {
 
     /// The node whose existing data is the first copy of a set.
     pub(crate) fn adopting_node(&self, spec: &ServiceSpec, set: &ReplicaSet) -> Option<NodeId> {
-        let declared = || Some(self.node_named(spec.adopted_node()?.as_str())?.id);
-        let node = self.restored_node(&spec.name, set).or_else(declared)?;
-        (!set.is_initialized() && self.nodes.contains_key(&node)).then_some(node)
+        if set.is_initialized() {
+            return None;
+        }
+
+        let node = match self.restored_node(&spec.name, set) {
+            Some(node) => node,
+            None => self.node_named(spec.adopted_node()?.as_str())?.id,
+        };
+        self.nodes.contains_key(&node).then_some(node)
     }
 
     /// B15: restored data opens once enough standbys have copied it. Until then, further copies would only compete with theirs for
@@ -210,20 +233,34 @@ impl State {
         slot: &SlotId,
         set: &ReplicaSet,
     ) -> Option<BTreeMap<MemberId, Option<String>>> {
-        let primary =
-            set.primary().filter(|it| !it.is_open && it.member != slot.index && set.forks.len() == 1)?;
-        let zone = zone_of(self.nodes.get(&self.restored_node(&slot.service, set)?)?);
+        let primary = set.primary()?;
+        if primary.is_open || primary.member == slot.index || set.forks.len() != 1 {
+            return None;
+        }
+        let primary_zone = zone_of(self.nodes.get(&self.restored_node(&slot.service, set)?)?);
         let (_, context) = self.replica_set(&slot.service, self.now)?;
-        let candidate = |id: &MemberId| {
-            let member = set.members.get(id).filter(|_| *id != primary.member && context.is_live(*id))?;
-            let is_distant = zone_of(self.nodes.get(&member.node?)?) != zone;
-            member.report.problem.is_none().then(|| ((is_distant, *id), (*id, member.report.message.clone())))
-        };
         let quorum = set.active_quorum();
+
+        // The standbys that can copy, with their messages. The key puts those in the primary's zone first.
+        let mut ranked = BTreeMap::new();
+        for &id in &quorum.members {
+            let Some(member) = set.members.get(&id) else { continue };
+            if id == primary.member || !context.is_live(id) || member.report.problem.is_some() {
+                continue;
+            }
+            let Some(node) = member.node.and_then(|node| self.nodes.get(&node)) else { continue };
+
+            let is_distant = zone_of(node) != primary_zone;
+            ranked.insert((is_distant, id), member.report.message.clone());
+        }
+
         let needed = quorum.confirmed_by as usize;
-        let ranked: BTreeMap<_, _> = quorum.members.iter().filter_map(candidate).collect();
-        let first: BTreeMap<_, _> = ranked.into_values().take(needed).collect();
-        (first.len() == needed && !first.contains_key(&slot.index)).then_some(first)
+        let first: BTreeMap<_, _> =
+            ranked.into_iter().take(needed).map(|((_, id), message)| (id, message)).collect();
+        if first.len() < needed || first.contains_key(&slot.index) {
+            return None;
+        }
+        Some(first)
     }
 
     pub(crate) fn directory_order(
@@ -233,11 +270,12 @@ impl State {
         member: u64,
     ) -> Option<DirectoryOrder> {
         let restore = self.data_backups.restores.get(service)?;
+        let restored_member = self.restored_node(service, set).and_then(|node| set.member_on(node));
+
         Some(DirectoryOrder {
             kept: restore.kept.as_ref().map(|kept| kept.id.clone()),
             discarded: restore.discarded.clone(),
-            adopts_restored: !set.is_initialized()
-                && self.restored_node(service, set).and_then(|node| set.member_on(node)) == Some(member),
+            adopts_restored: !set.is_initialized() && restored_member == Some(member),
         })
     }
 }

@@ -25,6 +25,7 @@ impl State {
         // PostgreSQL's point is its last commit, which can be long before the end of the restored WAL.
         let is_continuous = self.services.get(name)?.spec.backup_method() == Some(Method::Postgres);
         let from = if is_continuous && !restore.accept_loss { restore.to? } else { point };
+
         // The first lineage of the restored data began at the switch.
         let lineage = self.data_backups.lineages_of(name).find(|lineage| lineage.created > restore.request);
         Some((from, lineage.map_or(restore.since, |lineage| lineage.since)))
@@ -43,17 +44,20 @@ impl State {
             let (from, until) = self.discarded_period(database)?;
             (from < succeeded && succeeded <= until).then_some((database, from))
         })?;
+
         // After a rollback, the job belongs to another version.
-        let with_ports = service.spec.with_ports(&service.spec.release_ports());
+        let expected = service.spec.with_ports(&service.spec.release_ports()).release_job()?;
         // An older leader has stored the job without numbers for the automatic ports.
-        let mut expected = [with_ports.release_job()?, service.spec.release_job()?].into_iter();
-        expected.any(|spec| spec.tasks == job.spec.tasks).then_some(undone)
+        let without_ports = service.spec.release_job()?;
+        let is_current_version = job.spec.tasks == expected.tasks || job.spec.tasks == without_ports.tasks;
+        is_current_version.then_some(undone)
     }
 
     pub(super) fn undone_release_problems(&self) -> Vec<Problem> {
         if self.data_backups.restores.is_empty() {
             return Vec::new();
         }
+
         let mut problems = Vec::new();
         for name in self.services.values().filter_map(|job| job.spec.release_of()) {
             let Some((database, time)) = self.undone_release(name) else { continue };

@@ -16,31 +16,58 @@ impl State {
     #[must_use]
     pub fn backup_inputs(&self) -> (Revision, usize) {
         // Autoscaling changes `declared`, which a restore does not need.
-        let services =
-            self.services.values().map(|it| if it.spec.scale.is_some() { it.made() } else { it.declared });
-        let lineages = self.data_backups.lineages.values().map(|it| it.first_backup.unwrap_or(it.created));
-        let latest =
-            services.chain(lineages).chain(self.secrets.values().map(|secret| secret.revision)).max();
-        (latest.unwrap_or_default(), self.services.len() + self.secrets.len())
+        let services = self
+            .services
+            .values()
+            .map(|service| if service.spec.scale.is_some() { service.made() } else { service.declared });
+        let lineages = self
+            .data_backups
+            .lineages
+            .values()
+            .map(|lineage| lineage.first_backup.unwrap_or(lineage.created));
+        let secrets = self.secrets.values().map(|secret| secret.revision);
+
+        let latest = services.chain(lineages).chain(secrets).max().unwrap_or_default();
+        (latest, self.services.len() + self.secrets.len())
     }
 
     /// The closed lineages that no restore can need any more.
     pub fn expired_lineages(&self, now: Timestamp) -> impl Iterator<Item = &Lineage> {
+        let lineages = self.data_backups.lineages.values().map(AsRef::as_ref);
+        lineages.filter(move |lineage| self.has_lineage_expired(lineage, now))
+    }
+
+    fn has_lineage_expired(&self, lineage: &Lineage, now: Timestamp) -> bool {
         let tables = &self.data_backups;
-        let saved = tables.enabled().filter(|_| !self.is_held()).and_then(|it| it.state_saved);
-        tables.lineages.values().map(AsRef::as_ref).filter(move |lineage| {
-            let Some((closed, (saved, _))) = lineage.closed.zip(saved) else { return false };
-            let name = &lineage.spec.name;
-            let current = self.services.get(name).map(|it| &it.spec).filter(|it| !it.backup.is_disabled);
-            let is_replaced = || {
-                let mut later = tables.lineages_of(name).filter(|it| it.created > lineage.created);
-                later.any(|it| it.test.is_some() && it.is_in_state(saved))
-            };
-            let mut restores = tables.restores.values();
-            now >= closed.plus(current.unwrap_or(&lineage.spec).backup.keep_or_default())
-                && (current.is_none() || lineage.backup.is_none() || is_replaced())
-                && !restores
-                    .any(|it| it.source.path == lineage.path && (it.stage.is_running() || it.lacks_data))
-        })
+        let Some(closed) = lineage.closed else { return false };
+        let Some(repository) = tables.enabled() else { return false };
+        let Some((saved_revision, _)) = repository.state_saved else { return false };
+        if self.is_held() {
+            return false;
+        }
+
+        // While the service is still backed up, its present `keep` applies.
+        let name = &lineage.spec.name;
+        let present_spec =
+            self.services.get(name).map(|service| &service.spec).filter(|spec| !spec.backup.is_disabled);
+        let keep = present_spec.unwrap_or(&lineage.spec).backup.keep_or_default();
+        if now < closed.plus(keep) {
+            return false;
+        }
+
+        // B11: its backups stay until a successor has passed a test, and a saved state knows that successor (B5).
+        if present_spec.is_some() && lineage.backup.is_some() {
+            let mut successors = tables.lineages_of(name).filter(|other| other.created > lineage.created);
+            if !successors.any(|successor| successor.test.is_some() && successor.is_in_state(saved_revision))
+            {
+                return false;
+            }
+        }
+
+        // A service without data needs the lineage even after its restore has failed.
+        let is_being_restored = tables.restores.values().any(|restore| {
+            restore.source.path == lineage.path && (restore.stage.is_running() || restore.lacks_data)
+        });
+        !is_being_restored
     }
 }

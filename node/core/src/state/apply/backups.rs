@@ -29,6 +29,7 @@ impl State {
         if known.map(|(known, _)| known) == schedule {
             return Ok(Effect::NONE);
         }
+
         let message = match schedule {
             Some(schedule) => {
                 schedule
@@ -38,11 +39,13 @@ impl State {
             }
             None => "the snapshot schedule was removed".to_owned(),
         };
+
         let since = known.map_or(self.now, |(_, since)| *since);
         self.backups.schedule = schedule.map(|schedule| (Arc::clone(schedule), since));
         // A changed schedule is tried at once.
         self.backups.last_scheduled = None;
         self.backups.last_failure = None;
+
         events.push(self.event(EventKind::BackupScheduleChanged, message));
         Ok(Effect::CHANGED)
     }
@@ -51,6 +54,7 @@ impl State {
         if saved.location.len().max(saved.checksum.len()) > MAX_RESULT_BYTES {
             return Err(TOO_LONG);
         }
+
         if saved.scheduled {
             self.backups.last_scheduled = Some(saved.time);
             self.backups.last_failure = None;
@@ -58,6 +62,7 @@ impl State {
         if self.backups.last_good.as_ref().is_none_or(|last| last.revision <= saved.revision) {
             self.backups.last_good = Some(Arc::clone(saved));
         }
+
         let message = format!("a backup of revision {} was saved to {}", saved.revision, saved.location);
         let event = Event { node: Some(saved.node.clone()), ..self.event(EventKind::BackupSaved, message) };
         events.push(
@@ -73,7 +78,9 @@ impl State {
         if failed.message.len() > MAX_RESULT_BYTES {
             return Err(TOO_LONG);
         }
+
         self.backups.last_failure = Some(Arc::clone(failed));
+
         let message = format!("a scheduled snapshot failed on {}: {}", failed.node, failed.message);
         let event = Event { node: Some(failed.node.clone()), ..self.event(EventKind::BackupFailed, message) };
         events.push(event.with("error", &failed.message));

@@ -16,7 +16,7 @@ use crate::state::pinning::Pinning;
 use crate::state::restore::{MAX_BASE, OldHost, OldHostStatus, Restore};
 use crate::state::trust::Certificates;
 use crate::state::voting::{Pin, Voting};
-use crate::state::{State, features};
+use crate::state::{Cluster, State, features};
 use crate::time::Timestamp;
 
 /// The inputs of [`State::recovered`].
@@ -50,45 +50,55 @@ impl State {
     /// [`Refusal::Restore`] if the base is not above the source, or the host cannot become a voter.
     pub fn recovered(mut self, inputs: RecoveryInputs) -> Result<(Self, NodeId), Refusal> {
         let cluster = self.cluster.clone().ok_or(Refusal::NoCluster)?;
-        if inputs.base <= self.revision || inputs.base.0 <= cluster.incarnation.0 || inputs.base.0 >= MAX_BASE
-        {
+        let base = inputs.base;
+        if base <= self.revision || base.0 <= cluster.incarnation.0 || base.0 >= MAX_BASE {
             return Err(Refusal::Restore(format!(
-                "the new log base {} must be above the source's revision {} and below 2^53",
-                inputs.base, self.revision
+                "the new log base {base} must be above the source's revision {} and below 2^53",
+                self.revision
             )));
         }
+        let is_copy = inputs.copy.is_some();
+
+        // It records the source's revision, time, voters and leases, which the next steps replace.
         let restore = self.begin_restore(&inputs);
-        self.revision = inputs.base;
+
+        self.revision = base;
         self.now = inputs.now;
-        self.topology = inputs.base;
-        self.observed = inputs.base;
-        self.addresses = inputs.base;
+        self.topology = base;
+        self.observed = base;
+        self.addresses = base;
         let id = inputs.copy.unwrap_or(cluster.id);
-        self.cluster = Some(crate::state::Cluster { id, incarnation: Incarnation(inputs.base.0), ..cluster });
+        self.cluster = Some(Cluster { id, incarnation: Incarnation(base.0), ..cluster });
+
         self.end_old_sessions()?;
         self.abandon_runs();
         let me = self.become_only_voter(&inputs)?;
         self.replace_trust(&inputs.authority)?;
-        if inputs.copy.is_some() {
+
+        if is_copy {
             self.isolate_copy(me)?;
             self.resume_schedules(restore.source_time);
         } else if inputs.is_same_host {
             self.release_holds_of(me, "the host was recovered", &mut Vec::new());
         }
         self.restore = Some(Arc::new(restore));
+
+        // The old cluster may have continued after the source ended, so the records about data may be outdated.
         self.failovers.abandon_all();
         for (name, set) in self.replica_sets.clone() {
             let mut set = Arc::unwrap_or_clone(set);
             set.distrust(self.now);
             self.replica_sets.insert(name, Arc::new(set));
         }
-        self.distrust_volumes(inputs.copy.is_some());
-        self.distrust_data_backups(inputs.copy.is_some());
+        self.distrust_volumes(is_copy);
+        self.distrust_data_backups(is_copy);
+
         self.void_fence_tests();
         self.reset_hooks();
         // Earlier backups contain the old CA, so the next one is due as soon as the recovery is finished.
         self.backups.last_scheduled = None;
         self.backups.last_failure = None;
+
         self.restart_future_timers();
         self.mark_all_modified();
         Ok((self, me))
@@ -101,6 +111,7 @@ impl State {
             (node.name.clone(), OldHost { addresses: node.description.addresses.clone(), status })
         });
         let names = |voters: &BTreeSet<NodeId>| voters.iter().filter_map(|id| self.node_name(*id)).collect();
+        let leases_ms = self.sessions.values().map(|session| session.current_terms().bound_ms);
         let mut restore = Restore {
             base: inputs.base,
             since: inputs.now,
@@ -110,16 +121,18 @@ impl State {
             is_copy: inputs.copy.is_some(),
             hosts: hosts.collect(),
             old_voters: self.membership.configs.iter().map(names).collect(),
-            longest_lease_ms: self.sessions.values().map(|s| s.current_terms().bound_ms).max().unwrap_or(0),
+            longest_lease_ms: leases_ms.max().unwrap_or(0),
             notice: Arc::clone(&inputs.notice),
             finished: None,
         };
+
         if inputs.is_same_host {
             // The host may have joined after the backup was taken.
             let own =
                 OldHost { addresses: inputs.description.addresses.clone(), status: OldHostStatus::Followed };
             restore.hosts.entry(inputs.name.clone()).or_insert(own);
         }
+
         // The source may itself be an unfinished recovery, whose unknown hosts and old voters still count.
         if let Some(earlier) = self.restore.as_ref().filter(|earlier| earlier.finished.is_none()) {
             for name in earlier.unknown_hosts() {
@@ -127,8 +140,12 @@ impl State {
             }
             restore.old_voters.extend(earlier.old_voters.iter().cloned());
         }
+
+        // A copy does not replace the old cluster, so it waits for none of its hosts.
         if restore.is_copy {
-            (restore.hosts, restore.old_voters, restore.notice) = Default::default();
+            restore.hosts.clear();
+            restore.old_voters.clear();
+            restore.notice = Arc::default();
             restore.finished = Some(inputs.now);
         }
         restore
@@ -138,17 +155,20 @@ impl State {
         // A host needs this version to follow, whichever version it last reported.
         for id in self.nodes.clone().keys() {
             self.edit_node(*id, |node| {
-                node.description.features.1 = node.description.features.1.max(features::LEVEL_9_BACKUPS);
+                let (_, highest_level) = &mut node.description.features;
+                *highest_level = features::LEVEL_9_BACKUPS.max(*highest_level);
                 node.boot = None;
                 node.report = Arc::default();
             });
         }
         self.raise_features(features::LEVEL_9_BACKUPS, &mut Vec::new())?;
+
         self.stop_awaiting_hosts();
         for session in self.sessions.clone().keys() {
             self.close_session(*session, LostCause::Silent, None, &mut Vec::new());
         }
-        (self.pause, self.fencing.attempts) = Default::default();
+        self.pause = None;
+        self.fencing.attempts.clear();
         Ok(())
     }
 
@@ -170,11 +190,15 @@ impl State {
 
     fn become_only_voter(&mut self, inputs: &RecoveryInputs) -> Result<NodeId, Refusal> {
         let known = self.node_named(inputs.name.as_str()).map(|node| node.id);
-        if let Some(old) = known.filter(|_| !inputs.is_same_host && inputs.copy.is_none()) {
+        if let Some(old) = known
+            && !inputs.is_same_host
+            && inputs.copy.is_none()
+        {
             // This host takes the place of the old one, but has neither its instances nor their data.
-            self.forget_placements_on(known.into_iter());
+            self.forget_placements_on(std::iter::once(old));
             self.unpin_from(old);
         }
+
         let me = known.unwrap_or(NodeId(inputs.base.0));
         if known.is_none() {
             self.insert_node(
@@ -186,6 +210,8 @@ impl State {
             );
         }
         self.describe_node(me, &inputs.description, &mut Vec::new())?;
+
+        // The only voter must be allowed to vote.
         self.edit_node(me, |node| {
             if node.role == Role::Worker {
                 node.role = Role::Auto;
@@ -194,8 +220,10 @@ impl State {
         if self.voting.pins.get(&me) == Some(&Pin::NonVoter) {
             self.voting.pins.remove(&me);
         }
+
         self.membership = Membership::uniform(MembershipId(inputs.base.0), [me]);
         self.standbys.clear();
+
         self.secret_keys.retain(|key| key.counts);
         for key in &mut self.secret_keys {
             key.holders = imbl::OrdSet::unit(me);
@@ -207,17 +235,20 @@ impl State {
     fn replace_trust(&mut self, authority: &NewAuthority) -> Result<(), Refusal> {
         let id = CertificateId(self.revision.0);
         let own = Certificates::first(id, self.end_of_node_certificate());
+
         // The other nodes get a certificate when they follow. Until then they must not be reported as expired, because
         // the remedy for that is a plain join.
         for node in self.nodes.clone().keys() {
             self.edit_node(*node, |node| node.certificates = own);
         }
+
         for name in self.users.clone().keys() {
             let Some(user) = self.users.get_mut(name) else { continue };
             // A user that never had a certificate keeps the expiry time 0.
             let ends = if user.certificates.ends == Timestamp(0) { Timestamp(0) } else { self.now };
             user.certificates = Certificates::first(id, ends);
         }
+
         self.tokens.clear();
         self.bearers.clear();
         self.authorities.clear();
@@ -234,9 +265,11 @@ impl State {
             }
             self.edit_pinning(name, |pinning| *pinning = Pinning::default());
         }
+
         for id in nodes.keys().filter(|id| **id != me) {
             self.remove_node(*id, true, &mut Vec::new())?;
         }
+
         self.fencing = Fencing::default();
         self.backups = Backups::default();
         self.voting = Voting::default();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::id::ServiceName;
 use crate::promotion::ReplicaSet;
 use crate::repository::{DataBackups, DataRestore, RestoreSource, RestoreStage};
 use crate::state::State;
@@ -12,10 +13,13 @@ impl State {
         for (name, _) in self.data_backups.lineages.clone().keys() {
             self.close_lineage(name, &mut Vec::new());
         }
+
         let tables = &mut self.data_backups;
         for (name, restore) in tables.restores.clone() {
             let mut restore = Arc::unwrap_or_clone(restore);
-            restore.kept.iter_mut().for_each(|kept| Arc::make_mut(kept).distrust(self.now));
+            if let Some(kept) = &mut restore.kept {
+                Arc::make_mut(kept).distrust(self.now);
+            }
             if restore.stage.is_running() {
                 // Its data is not discarded, because the service may have switched to it after the backup.
                 let is_rollback = restore.stage == RestoreStage::Reverting;
@@ -24,8 +28,12 @@ impl State {
             }
             tables.restores.insert(name, Arc::new(restore));
         }
+
         if is_copy {
-            (tables.repository, tables.lineages, tables.gaps) = Default::default();
+            // A copy must not touch the repository of production.
+            tables.repository = None;
+            tables.lineages.clear();
+            tables.gaps.clear();
         } else if let Some(repository) = tables.repository.as_mut().map(Arc::make_mut) {
             repository.since = self.now;
             repository.state_saved = None;
@@ -37,27 +45,27 @@ impl State {
     /// backup in `source`, the tables before the recovery.
     pub fn restore_all_data(&mut self, source: &DataBackups) {
         let is_copy = self.restore.as_ref().is_some_and(|restore| restore.is_copy);
-        let events = &mut Vec::new();
-        let unfinished = &source.restores;
-        for (name, service) in
-            self.services.clone().iter().filter(|(_, it)| it.spec.has_data() && !it.removing)
-        {
-            let _is_not_being_removed = self.set_wanted(name, false, events);
-            let is_covered = service.spec.backup_method().is_some() && !service.spec.backup.is_disabled;
-            let lineage = source.lineage_at(name, None).ok().filter(|_| is_covered);
-            let Some((lineage, repository)) = lineage.zip(source.repository.as_ref()) else { continue };
-            if let Some(old) = self.replica_sets.get(name) {
-                let set = ReplicaSet {
-                    next_member: old.next_member,
-                    ..ReplicaSet::new(format!("{name}-{}", self.revision), self.now)
-                };
-                self.replica_sets.insert(name.clone(), Arc::new(set));
-            } else {
-                self.forget_volume_data(name);
+
+        for (name, service) in &self.services.clone() {
+            let spec = &service.spec;
+            if !spec.has_data() || service.removing {
+                continue;
             }
+            let _is_not_being_removed = self.set_wanted(name, false, &mut Vec::new());
+
+            if spec.backup_method().is_none() || spec.backup.is_disabled {
+                continue;
+            }
+            let Ok(lineage) = source.lineage_at(name, None) else { continue };
+            let Some(repository) = &source.repository else { continue };
+            self.forget_lost_data(name);
+
+            // An unfinished restore may have stopped the service only for its switch.
+            let earlier_restore = source.restores.get(name);
             let was_wanted = service.wanted
-                || unfinished.get(name).is_some_and(|it| it.holds_service() && it.starts_service);
-            let source = RestoreSource {
+                || earlier_restore.is_some_and(|restore| restore.holds_service() && restore.starts_service);
+
+            let restore_source = RestoreSource {
                 location: repository.location.clone(),
                 path: lineage.path.clone(),
                 is_foreign: false,
@@ -66,11 +74,27 @@ impl State {
             let restore = DataRestore {
                 is_copy,
                 lacks_data: true,
-                starts_service: was_wanted && !is_copy && !service.spec.has_data_on_hosts(),
+                // No backup has the data on the hosts, so such a service would start with only a part of its data.
+                starts_service: was_wanted && !is_copy && !spec.has_data_on_hosts(),
                 message: "waiting for a host".to_owned(),
-                ..self.new_restore(name, source)
+                ..self.new_restore(name, restore_source)
             };
             self.data_backups.restores.insert(name.clone(), Arc::new(restore));
         }
+    }
+
+    /// Forgets the copies of a service's data that the old hosts had.
+    fn forget_lost_data(&mut self, name: &ServiceName) {
+        let Some(old) = self.replica_sets.get(name) else {
+            self.forget_volume_data(name);
+            return;
+        };
+
+        // The numbers of members are not used twice (P11).
+        let empty = ReplicaSet {
+            next_member: old.next_member,
+            ..ReplicaSet::new(format!("{name}-{}", self.revision), self.now)
+        };
+        self.replica_sets.insert(name.clone(), Arc::new(empty));
     }
 }

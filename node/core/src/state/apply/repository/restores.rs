@@ -28,20 +28,35 @@ impl DataRestore {
             self.discarded.remove(0);
         }
     }
+
+    /// Describes the present stage for an event. The subject of the text is the service.
+    fn describe_stage(&self) -> String {
+        let point = UtcTime(self.prepared.map_or(0, |(_, point)| point.0));
+        match self.stage {
+            RestoreStage::Preparing if self.prepared.is_some() => {
+                format!("keeps its present data, because its restore is {}", self.message)
+            }
+            RestoreStage::Preparing => "is being restored from a backup".to_owned(),
+            RestoreStage::Stopping => format!("switches to its data of {point}"),
+            RestoreStage::Restored => format!("has its data of {point}, and keeps the previous data"),
+            RestoreStage::Reverting => "switches back to its previous data".to_owned(),
+            RestoreStage::RolledBack => "has its previous data again, and keeps the restored data".to_owned(),
+            RestoreStage::Finished => "has finished its restore".to_owned(),
+            RestoreStage::Failed => format!("was not restored: {}", self.message),
+        }
+    }
 }
 
 impl State {
     /// The keys of another cluster's repository are kept only while a job reads it.
     fn forget_foreign_keys(&mut self) {
-        if !self
-            .data_backups
-            .restores
-            .values()
-            .any(|it| it.source.is_foreign && it.stage == RestoreStage::Preparing)
-        {
-            self.secrets.remove(&SecretName::foreign_repository());
-            self.forget_unused_secret_keys();
+        let mut restores = self.data_backups.restores.values();
+        if restores.any(|restore| restore.source.is_foreign && restore.stage == RestoreStage::Preparing) {
+            return;
         }
+
+        self.secrets.remove(&SecretName::foreign_repository());
+        self.forget_unused_secret_keys();
     }
 
     /// Drops the records of a removed service. Its lineages stay until they expire.
@@ -68,52 +83,43 @@ impl State {
         let is_wanted = self.services.get(name).is_some_and(|service| service.wanted);
         let Some(restore) = self.restore_mut(name) else { return };
         let was_held = restore.holds_service();
+
         // One obstacle after another is a single wait.
         if restore.stage != stage {
             restore.waiting_since = None;
         }
         restore.stage = stage;
         restore.message = stored(message);
+
         if stage == RestoreStage::Failed {
             restore.discard(restore.data.clone());
         } else if stage == RestoreStage::Finished {
             restore.lacks_data = false;
-            restore.kept.take().into_iter().for_each(|kept| restore.discard(kept.id.clone()));
+            if let Some(kept) = restore.kept.take() {
+                restore.discard(kept.id.clone());
+            }
         }
+
+        // The end of a hold starts the service only if it was wanted when the hold began.
         let is_held = restore.holds_service();
-        let starts = restore.starts_service;
         if is_held && !was_held {
             restore.starts_service = is_wanted;
         }
-        let point = UtcTime(restore.prepared.map_or(0, |(_, point)| point.0));
-        let text = match stage {
-            RestoreStage::Preparing if restore.prepared.is_some() => {
-                format!("keeps its present data, because its restore is {}", restore.message)
-            }
-            RestoreStage::Preparing => "is being restored from a backup".to_owned(),
-            RestoreStage::Stopping => format!("switches to its data of {point}"),
-            RestoreStage::Restored => format!("has its data of {point}, and keeps the previous data"),
-            RestoreStage::Reverting => "switches back to its previous data".to_owned(),
-            RestoreStage::RolledBack => "has its previous data again, and keeps the restored data".to_owned(),
-            RestoreStage::Finished => "has finished its restore".to_owned(),
-            RestoreStage::Failed => format!("was not restored: {}", restore.message),
-        };
+        let starts_now = was_held && !is_held && restore.starts_service;
+
+        let text = format!("service {name} {}", restore.describe_stage());
         if restore.source.is_foreign {
             self.forget_foreign_keys();
         }
-        let event =
-            self.service_event(EventKind::ServiceRestoreChanged, name, format!("service {name} {text}"));
+        let event = self.service_event(EventKind::ServiceRestoreChanged, name, text);
         events.push(event.with("stage", stage.as_str()));
+
         if is_held {
-            self.cancel_backup_jobs(
-                name,
-                &[JobKind::Backup, JobKind::Test],
-                "the service is being restored",
-                events,
-            );
-        }
-        if is_held || (was_held && starts) {
-            let _is_being_removed = self.set_wanted(name, !is_held, events);
+            let why = "the service is being restored";
+            self.cancel_backup_jobs(name, &[JobKind::Backup, JobKind::Test], why, events);
+            let _is_being_removed = self.set_wanted(name, false, events);
+        } else if starts_now {
+            let _is_being_removed = self.set_wanted(name, true, events);
         }
     }
 
@@ -139,22 +145,24 @@ impl State {
     }
 
     pub(super) fn advance_restores(&mut self, events: &mut Vec<Event>) {
-        for (name, restore) in
-            self.data_backups.restores.clone().iter().filter(|(_, it)| it.stage.is_running())
-        {
-            let result = match (restore.stage == RestoreStage::Preparing, restore.prepared) {
-                (true, None) => self.run_restore_job(name, restore, events),
-                (true, Some((node, _))) => self.await_obstacle(name, node, events),
-                (false, _) => self.switch_data(name, restore, events),
+        for (name, restore) in &self.data_backups.restores.clone() {
+            let result = match restore.stage {
+                RestoreStage::Preparing => match restore.prepared {
+                    None => self.run_restore_job(name, restore, events),
+                    Some((node, _)) => self.await_obstacle(name, node, events),
+                },
+                RestoreStage::Stopping | RestoreStage::Reverting => self.switch_data(name, restore, events),
+                RestoreStage::Restored
+                | RestoreStage::RolledBack
+                | RestoreStage::Finished
+                | RestoreStage::Failed => continue,
             };
+
             if let Err(cause) = result {
+                // After a failed rollback, the service still has the restored data.
                 let is_rollback = restore.stage == RestoreStage::Reverting;
-                self.enter_restore_stage(
-                    name,
-                    if is_rollback { RestoreStage::Restored } else { RestoreStage::Failed },
-                    &cause,
-                    events,
-                );
+                let stage = if is_rollback { RestoreStage::Restored } else { RestoreStage::Failed };
+                self.enter_restore_stage(name, stage, &cause, events);
             }
         }
     }
@@ -173,6 +181,8 @@ impl State {
         let Some(obstacle) = self.switch_obstacle(name) else {
             return self.enter_restore_stage(name, RestoreStage::Stopping, "", events);
         };
+
+        // This runs again and again during the wait, and only a new obstacle is worth an event.
         let message = stored(&format!("waiting: {obstacle}"));
         let Some(restore) = self.data_backups.restores.get(name) else { return };
         if restore.stage != RestoreStage::Preparing || restore.message != message {
@@ -189,13 +199,15 @@ impl State {
         if self.session_of(node).is_none() {
             return Err(HOST_LOST.to_owned());
         }
+
         self.begin_switch(name, events);
-        match self.switch_obstacle(name) {
-            Some(obstacle) if self.has_waited(name, OBSTACLE_LIMIT) => {
-                Err(format!("it has waited for an hour, because {obstacle}; then repeat the restore"))
-            }
-            Some(_) | None => Ok(()),
+
+        if let Some(obstacle) = self.switch_obstacle(name)
+            && self.has_waited(name, OBSTACLE_LIMIT)
+        {
+            return Err(format!("it has waited for an hour, because {obstacle}; then repeat the restore"));
         }
+        Ok(())
     }
 
     /// Whether the present wait has lasted so long. The first call in a stage begins it.
@@ -205,7 +217,9 @@ impl State {
             Some(since) if since <= now => now.since(since) >= limit,
             // The cluster time may have been set back.
             Some(_) | None => {
-                self.restore_mut(name).into_iter().for_each(|restore| restore.waiting_since = Some(now));
+                if let Some(restore) = self.restore_mut(name) {
+                    restore.waiting_since = Some(now);
+                }
                 false
             }
         }
@@ -213,17 +227,22 @@ impl State {
 
     /// Gives up a switch whose service does not stop.
     fn await_stop(&mut self, name: &ServiceName) -> Result<(), String> {
-        let stop_timeout =
-            self.services.get(name).map(|service| service.spec.stop_timeout).unwrap_or_default();
-        if !self.has_features(features::LEVEL_19_SAFE_RESTORES)
-            || !self.has_waited(name, stop_timeout + STOP_MARGIN)
-        {
+        if !self.has_features(features::LEVEL_19_SAFE_RESTORES) {
             return Ok(());
         }
-        let host = self.users_of_data(name).first().map(|it| format!(" on {}", self.name_of(it.node)));
+
+        let stop_timeout =
+            self.services.get(name).map(|service| service.spec.stop_timeout).unwrap_or_default();
+        if !self.has_waited(name, stop_timeout + STOP_MARGIN) {
+            return Ok(());
+        }
+
+        let on_host = match self.users_of_data(name).first() {
+            Some(placement) => format!(" on {}", self.name_of(placement.node)),
+            None => String::new(),
+        };
         Err(format!(
-            "its instance{} has not stopped in time; repair that host or switch it off, and repeat the command",
-            host.unwrap_or_default()
+            "its instance{on_host} has not stopped in time; repair that host or switch it off, and repeat the command"
         ))
     }
 
@@ -236,16 +255,25 @@ impl State {
     ) -> Result<(), String> {
         let job = JobKind::Restore.job_name(name);
         if let Some(run) = self.job(&job).and_then(|job| job.runs().find(|run| run.id >= restore.request)) {
-            return run.end.as_ref().map_or(Ok(()), |end| {
-                Err(format!("the job {job} has ended early ({}); repeat the restore", end.result.message))
-            });
+            let Some(end) = &run.end else { return Ok(()) };
+            // A reported outcome would have ended the preparation.
+            return Err(format!(
+                "the job {job} has ended early ({}); repeat the restore",
+                end.result.message
+            ));
         }
+
         let spec = self.services.get(name).map(|service| Arc::clone(&service.spec));
-        if !spec.is_some_and(|spec| self.generate_job(&spec, JobKind::Restore)) {
+        let is_generated = match spec {
+            Some(spec) => self.generate_job(&spec, JobKind::Restore),
+            None => false,
+        };
+        if !is_generated {
             return Err(format!(
                 "the job {job} cannot be created; remove the service of that name, or any other if the cluster is full"
             ));
         }
+
         self.set_wanted(&job, true, events).map_err(|refusal| refusal.to_string())?;
         self.queue_run(&job, None, Some(Overlap::Replace), events)
             .map_err(|reason| reason.describe().to_owned())
@@ -264,9 +292,8 @@ impl State {
             !self.users_of_data(name).is_empty() || set.as_ref().is_some_and(|set| set.primary().is_some());
 
         // The exchange of volumes takes several entries, and cannot be withdrawn once it has begun.
-        if (is_used || set.is_some())
-            && let Some(obstacle) = self.switch_obstacle(name)
-        {
+        let can_withdraw = is_used || set.is_some();
+        if can_withdraw && let Some(obstacle) = self.switch_obstacle(name) {
             if is_rollback {
                 return Err(format!("the rollback was given up, because {obstacle}"));
             }
@@ -277,40 +304,60 @@ impl State {
             return self.await_stop(name);
         }
 
-        let node = restore
-            .prepared
-            .map(|(node, _)| node)
-            .filter(|node| is_rollback || self.session_of(*node).is_some());
-        let node = node.ok_or(HOST_LOST)?;
+        let node = match restore.prepared {
+            // A rollback does not need the host with the restored data.
+            Some((node, _)) if is_rollback || self.session_of(node).is_some() => node,
+            Some(_) | None => return Err(HOST_LOST.to_owned()),
+        };
+
         let has_switched = match set {
             Some(set) => {
-                let next = match restore.kept.as_deref().filter(|_| is_rollback) {
-                    // Neither the numbers of timelines nor those of members are used twice (P2, P11).
-                    Some(kept) => ReplicaSet {
-                        timeline: set.timeline.max(kept.timeline),
-                        next_member: set.next_member,
-                        is_paused: set.is_paused,
-                        ..kept.clone()
-                    },
-                    None => self.restored_set(&set, &restore.data, node),
-                };
-                self.replica_sets.insert(name.clone(), Arc::new(next));
-                self.restore_mut(name).into_iter().for_each(|restore| restore.kept = Some(Arc::clone(&set)));
-                self.drop_vacant_slots(name);
+                self.switch_replica_set(name, set, restore, node);
                 true
             }
             None if is_rollback => self.switch_to_kept_volumes(name, events)?,
             None => self.switch_to_restored_volumes(name, node, &restore.data, events)?,
         };
-        let stage = match (is_rollback, restore.lacks_data) {
-            (true, _) => RestoreStage::RolledBack,
-            (false, true) => RestoreStage::Finished,
-            (false, false) => RestoreStage::Restored,
-        };
-        if has_switched {
-            self.enter_restore_stage(name, stage, "", events);
+        if !has_switched {
+            return Ok(());
         }
+
+        let stage = if is_rollback {
+            RestoreStage::RolledBack
+        } else if restore.lacks_data {
+            // There is no previous data to keep.
+            RestoreStage::Finished
+        } else {
+            RestoreStage::Restored
+        };
+        self.enter_restore_stage(name, stage, "", events);
         Ok(())
+    }
+
+    /// Replaces the `present` set of a database by one with the restored data, or in a rollback by the kept one, and keeps it.
+    fn switch_replica_set(
+        &mut self,
+        name: &ServiceName,
+        present: Arc<ReplicaSet>,
+        restore: &DataRestore,
+        node: NodeId,
+    ) {
+        let next = match restore.kept.as_deref() {
+            // Neither the numbers of timelines nor those of members are used twice (P2, P11).
+            Some(kept) if restore.stage == RestoreStage::Reverting => ReplicaSet {
+                timeline: present.timeline.max(kept.timeline),
+                next_member: present.next_member,
+                is_paused: present.is_paused,
+                ..kept.clone()
+            },
+            Some(_) | None => self.restored_set(&present, &restore.data, node),
+        };
+
+        self.replica_sets.insert(name.clone(), Arc::new(next));
+        if let Some(restore) = self.restore_mut(name) {
+            restore.kept = Some(present);
+        }
+        self.drop_vacant_slots(name);
     }
 
     /// A set on the same nodes that adopts the restored data. Its members have new numbers, so that an old standby on a lost host
@@ -322,6 +369,7 @@ impl State {
             is_paused: old.is_paused,
             ..ReplicaSet::new(id.to_owned(), self.now)
         };
+
         let staying = old.members.values().filter(|member| !member.is_retiring && member.read_only.is_none());
         let others = staying.filter_map(|member| member.node).filter(|node| *node != first);
         for node in std::iter::once(first).chain(others) {

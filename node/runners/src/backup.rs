@@ -28,17 +28,21 @@ const MOUNT_TIME: Duration = Duration::from_secs(20);
 fn checked_store(access: &Access) -> Result<Store<'_>, Error> {
     let store = access.location.store().map_err(Error::Failed)?;
     let is_valid = |text: &str| !text.is_empty() && !text.contains(char::is_control);
+
     let has_keys = is_valid(&access.access_key.0) && is_valid(&access.secret_key.0);
-    let cause = if matches!(store, Store::S3 { .. }) && !has_keys {
-        "a key of the store is empty or has a control character; pass both keys to 'musterctl backup enable'"
-    } else if !is_valid(&access.password.0)
-        || !access.path.split('/').all(|part| is_valid(part) && !part.starts_with('.'))
-    {
-        "the path or the password in the repository is invalid; use an unchanged recovery kit"
-    } else {
-        return Ok(store);
-    };
-    Err(Error::Failed(cause.to_owned()))
+    if matches!(store, Store::S3 { .. }) && !has_keys {
+        let cause = "a key of the store is empty or has a control character; pass both keys to \
+                     'musterctl backup enable'";
+        return Err(Error::Failed(cause.to_owned()));
+    }
+
+    let is_valid_path = access.path.split('/').all(|part| is_valid(part) && !part.starts_with('.'));
+    if !is_valid(&access.password.0) || !is_valid_path {
+        let cause = "the path or the password in the repository is invalid; use an unchanged recovery kit";
+        return Err(Error::Failed(cause.to_owned()));
+    }
+
+    Ok(store)
 }
 
 /// Checks that a directory store is mounted. Both programs would otherwise create a repository on the local disk.
@@ -48,22 +52,23 @@ fn checked_store(access: &Access) -> Result<Store<'_>, Error> {
 pub async fn check_mounted(access: &Access) -> Result<(), Error> {
     let Store::Directory(directory) = checked_store(access)? else { return Ok(()) };
     let path = Path::new(directory).join(cluster_of(access));
-    let found = task_clock::timeout(MOUNT_TIME, tokio::fs::metadata(&path)).await;
-    found.unwrap_or_else(|late| Err(late.into())).map(drop).map_err(|error| {
-        Error::Failed(format!(
-            "cannot open {}: {error}; mount the same directory at {directory} on every host",
-            path.display()
-        ))
-    })
+
+    let error = match task_clock::timeout(MOUNT_TIME, tokio::fs::metadata(&path)).await {
+        Ok(Ok(_)) => return Ok(()),
+        Ok(Err(error)) => error,
+        Err(late) => late.into(),
+    };
+    Err(Error::Failed(format!(
+        "cannot open {}: {error}; mount the same directory at {directory} on every host",
+        path.display()
+    )))
 }
 
 /// Removes the credentials from a program's message.
 #[must_use]
 pub fn redact(access: &Access, text: &str) -> String {
-    muster_template::redact(
-        text,
-        [&access.password, &access.secret_key, &access.access_key].map(|it| it.0.as_str()),
-    )
+    let credentials = [&access.password, &access.secret_key, &access.access_key];
+    muster_template::redact(text, credentials.map(|credential| credential.0.as_str()))
 }
 
 /// The problem of a stored backup whose predecessors could not be deleted.

@@ -35,9 +35,11 @@ pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutc
     let DataSource::Role { role, secret_variables } = &order.data else {
         return Err(Error::Failed(format!("service {} has no role commands", order.service)));
     };
+
     let secrets = secret_variables.iter().filter_map(|name| std::env::var(name).ok()).collect();
     let job =
         Job { role, data: Path::new(&role.data), secrets, restic: Restic::new(&order.access)?, progress };
+
     match &order.work {
         Work::Backup { keep, tested, is_independent, .. } => {
             job.restic.prepare(*is_independent).await?;
@@ -71,6 +73,7 @@ impl Job<'_> {
             }
             result => result?,
         };
+
         if uploaded.bytes == 0 {
             return Err(Error::Failed(
                 "role.dump has printed nothing; write the dump to standard output".to_owned(),
@@ -88,12 +91,18 @@ impl Job<'_> {
                 return Err(no_space());
             }
             self.write_dump(&path).await?;
-            self.upload(std::fs::File::open(&path).map_err(Error::io("open", &path))?.into()).await
+            let file = std::fs::File::open(&path).map_err(Error::io("open", &path))?;
+            self.upload(file.into()).await
         };
+
         // The database keeps writing during the upload, which can take hours.
         let result = staging.watch_space(work).await;
         staging.discard().await;
-        result.map_err(|error| if matches!(error, Error::Full(_)) { no_space() } else { error })
+
+        match result {
+            Err(Error::Full(_)) => Err(no_space()),
+            result => result,
+        }
     }
 
     async fn write_dump(&self, path: &Path) -> Result<(), Error> {
@@ -102,6 +111,7 @@ impl Job<'_> {
         let mut dump = spawn(&self.role.dump, self.data, Stdio::null())?;
         let mut output =
             dump.0.stdout.take().ok_or_else(|| Error::Failed("role.dump has no output".to_owned()))?;
+
         let copy = async {
             tokio::io::copy(&mut output, &mut file).await.map(drop).map_err(|error| match error.kind() {
                 ErrorKind::StorageFull | ErrorKind::QuotaExceeded => no_space(),
@@ -131,6 +141,7 @@ impl Job<'_> {
             Err(Error::Full(cause)) => return Ok(JobOutcome::Untested(cause)),
             result => result?,
         };
+
         let duration_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         staging.discard().await;
         Ok(JobOutcome::Tested { label: backup.label.clone(), duration_ms })
@@ -169,6 +180,7 @@ impl Job<'_> {
         let load = spawn(&self.role.load, target, take_output(&mut reader)?)?;
         let download = supervise(reader, Meter::Written("loading", backup.bytes, self.progress));
         both(download, self.finish("role.load", load)).await?;
+
         // The server would initialise an empty directory.
         if std::fs::read_dir(target).map_err(Error::io("read", target))?.next().is_none() {
             return Err(Error::Failed(
@@ -184,18 +196,23 @@ impl Job<'_> {
             .finish(&[], Keep::Last(MAX_LOGGED_BYTES), Leftovers::Kill, task_clock::sleep(COMMAND_TIME))
             .await;
         let ended = ended.map_err(|error| Error::Failed(format!("cannot wait for {name}: {error}")))?;
-        let timed_out =
-            || Error::Failed(format!("{name} did not finish within {} s", COMMAND_TIME.as_secs()));
-        let status = ended.status.ok_or_else(timed_out)?;
+        let Some(status) = ended.status else {
+            return Err(Error::Failed(format!("{name} did not finish within {} s", COMMAND_TIME.as_secs())));
+        };
         if status.success() {
             return Ok(());
         }
+
         let text = muster_template::redact(
             &String::from_utf8_lossy(&ended.stderr),
             self.secrets.iter().map(String::as_str),
         );
         // A line that was cut may begin with the end of a secret.
-        text.lines().skip(usize::from(ended.stderr.len() == MAX_LOGGED_BYTES)).for_each(log_line);
+        let cut_lines = usize::from(ended.stderr.len() == MAX_LOGGED_BYTES);
+        for line in text.lines().skip(cut_lines) {
+            log_line(line);
+        }
+
         let cause = text.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or("no message");
         Err(Error::Failed(format!("{name} failed ({status}): {cause}")))
     }

@@ -1,11 +1,12 @@
 //! `muster run-backup`: one attempt of a generated job (B8). It sends [`JobReport`]s to the agent, which responds to the last
 //! one with a [`Receipt`].
 
+use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
 use muster_core::calendar::UtcTime;
-use muster_core::repository::{DataSource, JobOrder, JobOutcome, JobReport};
+use muster_core::repository::{Access, DataSource, JobOrder, JobOutcome, JobReport};
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -46,7 +47,8 @@ pub fn run(arguments: &Arguments) -> Result<(), Error> {
     // The parser's message could quote a key.
     let order = std::env::var(ORDER_VARIABLE).ok().and_then(|json| serde_json::from_str(&json).ok());
     let order = order.ok_or_else(|| Error::Fatal(format!("{ORDER_VARIABLE} has no valid order")))?;
-    let ended = super::block_on(async {
+
+    let started = super::block_on(async {
         let listener = UnixListener::bind(format!("\0{}", arguments.socket))?;
         let mut stop = signal(SignalKind::terminate())?;
         Ok(tokio::select! {
@@ -55,48 +57,82 @@ pub fn run(arguments: &Arguments) -> Result<(), Error> {
             result = attempt(&order, listener, arguments.agent_user) => result,
         })
     });
-    let ended =
-        ended.and_then(|started| started).map_err(|error| Error::Fatal(format!("cannot start: {error}")))?;
-    ended.map_err(Error::Fatal)
+
+    match started {
+        Ok(Ok(result)) => result.map_err(Error::Fatal),
+        Ok(Err(error)) | Err(error) => Err(Error::Fatal(format!("cannot start: {error}"))),
+    }
 }
 
 async fn attempt(order: &JobOrder, listener: UnixListener, agent_user: u32) -> Result<(), String> {
-    let clean = |text: &str| redact(&order.access, text).chars().take(MAX_TEXT_CHARS).collect::<String>();
     let reports = watch::Sender::new(None);
-    let (progress, mut steps) = watch::channel(None::<String>);
+    let (progress, mut steps) = watch::channel(None);
     let receipt = tokio::spawn(serve(listener, agent_user, reports.subscribe()));
-    let forward = async {
-        let mut last = None;
-        loop {
-            let step = steps.wait_for(|step| *step != last).await.map(|step| step.clone());
-            last = step.unwrap_or_default();
-            if let Some(text) = last.as_deref().map(clean) {
-                log_line(&text);
-                reports.send_replace(Some(JobReport::Progress(text)));
-            }
-            tokio::time::sleep(PROGRESS_INTERVAL).await;
-        }
+
+    let result = tokio::select! {
+        result = work(order, &progress) => result,
+        never = forward_progress(&order.access, &mut steps, &reports) => match never {},
     };
-    let result = tokio::select! { result = work(order, &progress) => result, never = forward => never };
     let mut outcome = result.unwrap_or_else(|error| JobOutcome::Failed(error.to_string()));
-    let summary = match &mut outcome {
-        JobOutcome::BackedUp { backup, problem, .. } => {
-            *problem = problem.as_deref().map(clean);
-            Ok(format!("backup {} is complete", backup.label))
-        }
-        JobOutcome::Tested { label, .. } => Ok(format!("backup {label} has passed the restore test")),
-        JobOutcome::Restored { point } => Ok(format!("restored the data of {}", UtcTime(point.0))),
-        JobOutcome::Untested(cause) | JobOutcome::Failed(cause) => {
-            *cause = clean(cause);
-            Err(cause.clone())
-        }
-    };
+    clean_outcome(&order.access, &mut outcome);
+    let summary = summarize(&outcome);
+
+    // A failure waits for its receipt too, so that its cause reaches the state.
     reports.send_replace(Some(JobReport::Ended(outcome)));
     let receipt = task_clock::timeout(RECEIPT_TIME, receipt).await;
     log_line(summary?);
+
     match receipt {
         Ok(Ok(receipt)) => receipt.map_err(|cause| format!("the cluster has refused the result: {cause}")),
         _ => Err("the agent has not recorded the result; see 'musterctl check'".to_owned()),
+    }
+}
+
+/// Logs and reports the latest step whenever it has changed, at most once in [`PROGRESS_INTERVAL`].
+async fn forward_progress(
+    access: &Access,
+    steps: &mut watch::Receiver<Option<String>>,
+    reports: &watch::Sender<Option<JobReport>>,
+) -> Infallible {
+    let mut last = None;
+    loop {
+        let step = steps.wait_for(|step| *step != last).await.map(|step| step.clone());
+        last = step.unwrap_or_default();
+
+        if let Some(step) = &last {
+            let text = clean(access, step);
+            log_line(&text);
+            reports.send_replace(Some(JobReport::Progress(text)));
+        }
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+    }
+}
+
+/// Removes the credentials from a text, and shortens it for a report.
+fn clean(access: &Access, text: &str) -> String {
+    redact(access, text).chars().take(MAX_TEXT_CHARS).collect()
+}
+
+fn clean_outcome(access: &Access, outcome: &mut JobOutcome) {
+    match outcome {
+        JobOutcome::BackedUp { problem: Some(text), .. }
+        | JobOutcome::Untested(text)
+        | JobOutcome::Failed(text) => {
+            *text = clean(access, text);
+        }
+        JobOutcome::BackedUp { problem: None, .. }
+        | JobOutcome::Tested { .. }
+        | JobOutcome::Restored { .. } => {}
+    }
+}
+
+/// The last line of the log, or the error with which the program exits.
+fn summarize(outcome: &JobOutcome) -> Result<String, String> {
+    match outcome {
+        JobOutcome::BackedUp { backup, .. } => Ok(format!("backup {} is complete", backup.label)),
+        JobOutcome::Tested { label, .. } => Ok(format!("backup {label} has passed the restore test")),
+        JobOutcome::Restored { point } => Ok(format!("restored the data of {}", UtcTime(point.0))),
+        JobOutcome::Untested(cause) | JobOutcome::Failed(cause) => Err(cause.clone()),
     }
 }
 

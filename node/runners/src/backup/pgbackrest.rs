@@ -48,6 +48,7 @@ impl PgBackRest {
     pub fn new(access: &Access) -> Result<Self, Error> {
         let ca = access.location.ca.as_ref().map(|pem| MemoryFile::new(pem.as_bytes())).transpose()?;
         let options = options(access, ca.as_ref().map(MemoryFile::path))?;
+
         let variable = |name: &str| format!("{VARIABLE_PREFIX}{}", name.to_uppercase().replace('-', "_"));
         let variables = options.into_iter().map(|(name, value)| (variable(name), value)).collect();
         Ok(Self { variables, _ca: ca })
@@ -94,19 +95,38 @@ pub fn config_text(access: &Access, ca_file: Option<&Path>) -> Result<String, Er
 /// # Errors
 /// The cause, without the headers of an HTTP request, and a remedy for the common faults of a store.
 pub fn success(output: process::Output) -> Result<String, Error> {
-    let error = output.stderr.split_once("ERROR: ").filter(|_| !output.status.success());
-    let Some((_, error)) = error else {
-        return output.success(PROGRAM).map(|text| without_warnings(&text).to_owned());
-    };
+    if !output.status.success()
+        && let Some((_, error)) = output.stderr.split_once("ERROR: ")
+    {
+        return Err(Error::Failed(describe_error(error)));
+    }
+
+    let text = output.success(PROGRAM)?;
+    Ok(without_warnings(&text).to_owned())
+}
+
+/// Summarises the lines that follow `ERROR: `.
+fn describe_error(error: &str) -> String {
+    // The first line has the form `[NUMBER]: CAUSE`.
     let line = error.lines().next().unwrap_or_default().trim_end_matches(':');
     let cause = line.split_once("]: ").map_or(line, |(_, cause)| cause);
-    let code = error.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
-    let code = code.map(|(code, _)| format!(", {code}")).unwrap_or_default();
-    let remedy = REMEDIES.iter().find(|(signs, _)| signs.iter().any(|sign| cause.contains(sign)));
-    let remedy = remedy.map(|(_, remedy)| format!("; {remedy}")).unwrap_or_default();
-    let hint = error.lines().find_map(|line| line.trim_start().strip_prefix("HINT: "));
-    let hint = hint.map(|hint| format!(" ({hint})")).unwrap_or_default();
-    Err(Error::Failed(format!("{PROGRAM} failed: {cause}{code}{hint}{remedy}")))
+    let mut message = format!("{PROGRAM} failed: {cause}");
+
+    // An S3 store names its error in the XML of the response.
+    if let Some((_, rest)) = error.split_once("<Code>")
+        && let Some((code, _)) = rest.split_once('<')
+    {
+        message += &format!(", {code}");
+    }
+    if let Some(hint) = error.lines().find_map(|line| line.trim_start().strip_prefix("HINT: ")) {
+        message += &format!(" ({hint})");
+    }
+    if let Some((_, remedy)) =
+        REMEDIES.iter().find(|(signs, _)| signs.iter().any(|sign| cause.contains(sign)))
+    {
+        message += &format!("; {remedy}");
+    }
+    message
 }
 
 /// Repeats a command for as long as the store throttles it. pgBackRest does that itself only since version 2.57.
@@ -149,6 +169,7 @@ fn options(access: &Access, ca_file: Option<&Path>) -> Result<Vec<(&'static str,
         ("log-timestamp", "n"),
     ];
     let mut options = Vec::from(common.map(|(name, value)| (name, value.to_owned())));
+
     match super::checked_store(access)? {
         Store::Directory(directory) => options.push(("repo1-path", format!("{directory}/{}", access.path))),
         Store::S3 { host, port, bucket, prefix } => {
@@ -163,8 +184,11 @@ fn options(access: &Access, ca_file: Option<&Path>) -> Result<Vec<(&'static str,
                 ("repo1-s3-key", access.access_key.0.clone()),
                 ("repo1-s3-key-secret", access.secret_key.0.clone()),
             ]);
-            let ca_file = ca_file.filter(|_| access.location.ca.is_some());
-            options.extend(ca_file.map(|path| ("repo1-storage-ca-file", path.display().to_string())));
+            if access.location.ca.is_some()
+                && let Some(path) = ca_file
+            {
+                options.push(("repo1-storage-ca-file", path.display().to_string()));
+            }
         }
     }
     Ok(options)

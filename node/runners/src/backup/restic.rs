@@ -66,6 +66,7 @@ impl Restic {
                 ("AWS_DEFAULT_REGION", access.location.region.clone()),
             ]),
         }
+
         let ca = access.location.ca.as_ref().map(|pem| MemoryFile::new(pem.as_bytes())).transpose()?;
         Ok(Self { access: access.clone(), variables, ca, cache: None })
     }
@@ -85,6 +86,7 @@ impl Restic {
         // pgBackRest uses no proxy, and both programs must reach the same store.
         process::remove_variables(&mut command, &["RESTIC_", "AWS_", "HTTPS_PROXY", "https_proxy"]);
         command.current_dir("/").envs(self.variables.iter().cloned()).args([verb, "--quiet"]);
+
         match &self.cache {
             Some(cache) => command.arg("--cache-dir").arg(cache.path()),
             None => command.arg("--no-cache"),
@@ -106,7 +108,8 @@ impl Restic {
     /// All snapshots; `None` if the store has responded that the repository does not exist.
     pub(super) async fn snapshots(&self) -> Result<Option<Vec<Snapshot>>, Error> {
         let output = request(self.reader("snapshots").arg("--json"), REQUEST_TIME).await?;
-        let lacks_config = !output.status.success() && NO_CONFIG.iter().any(|it| output.stderr.contains(it));
+        let lacks_config =
+            !output.status.success() && NO_CONFIG.iter().any(|message| output.stderr.contains(message));
         if lacks_config || output.status.code() == Some(NO_REPOSITORY) {
             return Ok(None);
         }
@@ -117,7 +120,7 @@ impl Restic {
     /// unknown, so it may be the latest.
     pub(super) async fn restorable_snapshots(&self, accept_loss: bool) -> Result<Vec<Snapshot>, Error> {
         let Some(first) = self.snapshots().await? else { return Ok(Vec::new()) };
-        let ids = success(request(self.reader("list").arg("snapshots"), REQUEST_TIME).await?)?;
+        let ids = self.snapshot_ids().await?;
         let is_read = |id: &str, all: &[Snapshot]| all.iter().any(|snapshot| snapshot.id == id);
         if ids.lines().all(|id| is_read(id, &first)) {
             return Ok(first);
@@ -125,7 +128,7 @@ impl Restic {
 
         // A backup or an expiry between two requests looks like damage.
         let second = self.snapshots().await?.unwrap_or_default();
-        let later_ids = success(request(self.reader("list").arg("snapshots"), REQUEST_TIME).await?)?;
+        let later_ids = self.snapshot_ids().await?;
         let is_unreadable =
             |id: &&str| !is_read(id, &first) && !is_read(id, &second) && later_ids.contains(id);
         match ids.lines().find(is_unreadable) {
@@ -136,6 +139,11 @@ impl Restic {
             ))),
             Some(_) | None => Ok(second),
         }
+    }
+
+    /// The IDs of all snapshots, also of unreadable ones, one on each line.
+    async fn snapshot_ids(&self) -> Result<String, Error> {
+        success(request(self.reader("list").arg("snapshots"), REQUEST_TIME).await?)
     }
 
     /// Creates the repository if it is missing, and returns its snapshots.
@@ -150,13 +158,17 @@ impl Restic {
     /// An interrupted `init` leaves a key that makes the next repository unreadable. Only pgBackRest can delete it.
     async fn create(&self) -> Result<(), Error> {
         let files = PgBackRest::new(&self.access)?;
+
+        // Existing snapshots would be lost with the keys.
         let mut list = files.command_without_stanza("repo-ls");
-        if !pgbackrest::success(process::run(list.arg("snapshots"), REQUEST_TIME).await?)?.trim().is_empty() {
+        let snapshots = pgbackrest::success(process::run(list.arg("snapshots"), REQUEST_TIME).await?)?;
+        if !snapshots.trim().is_empty() {
             return Err(Error::Failed(format!(
                 "{}/config is missing from the store; restore that object, or enable backups with another URL",
                 self.access.path
             )));
         }
+
         let mut remove = files.command_without_stanza("repo-rm");
         pgbackrest::success(process::run(remove.args(["--recurse", "keys"]), REQUEST_TIME).await?)?;
         self.run("init", &[]).await
@@ -188,9 +200,13 @@ impl Restic {
         }
 
         let version = versions::read(process::command(PROGRAM).arg("version")).await?;
-        let has_new_name = version >= [0, 16, 0];
-        let mut command = self.command(if has_new_name { "repair" } else { "rebuild-index" });
-        command.args(has_new_name.then_some("index"));
+        let command = if version >= [0, 16, 0] {
+            let mut repair = self.command("repair");
+            repair.arg("index");
+            repair
+        } else {
+            self.command("rebuild-index")
+        };
         transfer(command, Meter::None).await.map(drop)
     }
 
@@ -206,6 +222,7 @@ impl Restic {
         let mut command = self.command("backup");
         source(command.args(["--json", "--host", HOST]));
         let output = transfer(command, Meter::Read("backing up", progress)).await?;
+
         let summary = output.lines().rev().find_map(|line| serde_json::from_str(line).ok());
         summary.ok_or_else(|| {
             Error::Failed("restic has not reported a snapshot; use version 0.14 or later".to_owned())
@@ -224,13 +241,16 @@ impl Restic {
         tested: Option<&str>,
     ) -> Result<JobOutcome, Error> {
         self.run("tag", &["--add", &tags(time, uploaded.bytes), &uploaded.snapshot_id]).await?;
+
         // A tag changes the snapshot's ID.
         let all = self.snapshots().await?.unwrap_or_default();
         let backup = all.iter().filter_map(Snapshot::backup).find(|backup| backup.time == time);
         let backup = backup.ok_or_else(|| {
             Error::Failed("the store does not list the new backup; check the store".to_owned())
         })?;
+
         let cutoff = time.minus(keep);
+        // B21: the backup is stored, so a failed expiry does not fail the job.
         let expiry = self.forget(&snapshots::expired(&all, cutoff, tested)).await;
         Ok(JobOutcome::BackedUp {
             backup,

@@ -120,6 +120,7 @@ pub async fn perform(request: &Request) -> Result<Response, String> {
         }
         Ok(Response::Done)
     };
+
     within(request.limit(), work).await.map_err(|error| super::redact(request.access(), &error.to_string()))
 }
 
@@ -134,9 +135,12 @@ async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, Error>>
 
 async fn delete(access: &Access) -> Result<(), Error> {
     super::check_mounted(access).await?;
-    let parts = access.path.rsplit_once('/').filter(|(service, _)| service.contains('/'));
-    let (service, lineage) =
-        parts.ok_or_else(|| Error::Failed(format!("{} is not a lineage", access.path)))?;
+
+    // A path with fewer parts than `CLUSTER/SERVICE/LINEAGE` would name the state, or all lineages of a service.
+    let (service, lineage) = match access.path.rsplit_once('/') {
+        Some((service, lineage)) if service.contains('/') => (service, lineage),
+        Some(_) | None => return Err(Error::Failed(format!("{} is not a lineage", access.path))),
+    };
     let program = PgBackRest::new(&Access { path: service.to_owned(), ..access.clone() })?;
     let mut command = program.command_without_stanza("repo-rm");
     pgbackrest::success(process::run(command.args(["--recurse", lineage]), TRANSFER_TIME).await?).map(drop)
@@ -150,9 +154,11 @@ pub fn run(socket: &Path) -> io::Result<()> {
     let (mut agent, json) = crate::exchange::receive(socket)?;
     let request = serde_json::from_slice(&json).map_err(|_| io::ErrorKind::InvalidData)?;
     drop(json);
+
     // The limit also covers the children, which can open a `MemoryFile` only if this process is dumpable.
     setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
     nix::sys::prctl::set_dumpable(true)?;
+
     let response = super::block_on(perform(&request))?;
     agent.write_all(&serde_json::to_vec(&response)?)
 }

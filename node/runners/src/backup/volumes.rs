@@ -20,11 +20,13 @@ pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutc
     let restic = Restic::new(&order.access)?.with_cache();
     let restorer =
         |id| Restorer { restic: &restic, staging: Staging::new(data, &order.service, id), progress };
+
     match &order.work {
         Work::Backup { keep, tested, is_independent, .. } => {
             // The snapshots were taken just before this program started.
             let time = clock::wall_now();
             restic.prepare(*is_independent).await?;
+
             // With relative paths, each volume is a directory at the top of the backup, with the attributes of its root.
             let source = |command: &mut Command| {
                 command.current_dir(SNAPSHOT_DIRECTORY).args(data.volumes.iter().map(|(name, _)| name));
@@ -49,10 +51,13 @@ impl Restorer<'_> {
         if let Err(why) = space::check(&self.staging.path, backup.bytes) {
             return Ok(JobOutcome::Untested(why));
         }
+
         let begin = task_clock::now();
         let fetched = self.fetch(backup).await;
         let duration_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
-        fetched.and(self.on_disk(Staging::delete).await)?;
+
+        let deleted = self.on_disk(Staging::delete).await;
+        fetched.and(deleted)?;
         Ok(JobOutcome::Tested { label: backup.label.clone(), duration_ms })
     }
 
@@ -61,16 +66,19 @@ impl Restorer<'_> {
         if let Some(point) = self.staging.completed() {
             return Ok(JobOutcome::Restored { point });
         }
+
         let candidates = self.restic.select(to, accept_loss).await?;
         restore_first(candidates, accept_loss, |backup| self.restore_backup(backup)).await
     }
 
     async fn restore_backup(&self, backup: TakenBackup) -> Result<JobOutcome, Error> {
         self.on_disk(Staging::delete).await?;
+
         let bytes = backup.bytes;
         let point = backup.time;
         let has_space = self.on_disk(move |staging| staging.check_space(bytes)).await;
         has_space.map_err(|error| Error::Full(error.to_string()))?;
+
         let prepare = async {
             self.fetch(&backup).await?;
             // Small files take more space than their sizes.
@@ -78,6 +86,7 @@ impl Restorer<'_> {
             self.on_disk(move |staging| staging.complete(point)).await
         };
         let prepared = prepare.await;
+
         if prepared.is_err() {
             let _repeated_by_the_agent = self.on_disk(Staging::delete).await;
         }

@@ -74,11 +74,10 @@ pub(super) fn window_start(all: &[Snapshot], cutoff: Timestamp) -> Option<Timest
 /// The IDs of the snapshots that no such restore uses, except the tested one (B11).
 pub(super) fn expired<'a>(all: &'a [Snapshot], cutoff: Timestamp, tested: Option<&str>) -> Vec<&'a str> {
     let start = window_start(all, cutoff);
-    all.iter()
-        .filter(|it| it.time() < start)
-        .map(|it| it.id.as_str())
-        .filter(|id| Some(*id) != tested)
-        .collect()
+
+    // An incomplete snapshot has no time, and `None` precedes every start.
+    let unused = all.iter().filter(|snapshot| snapshot.time() < start);
+    unused.map(|snapshot| snapshot.id.as_str()).filter(|id| Some(*id) != tested).collect()
 }
 
 #[cfg(test)]

@@ -35,14 +35,16 @@ pub enum Meter<'a> {
 
 impl Meter<'_> {
     fn show(self, read: u64, written: u64) {
-        let (progress, text) = match self {
-            Self::None => return,
-            Self::Read(step, progress) => (progress, format!("{step}: {} MiB", read >> 20)),
-            Self::Written(step, total, progress) => {
-                (progress, format!("{step}: {}%", (written.saturating_mul(100) / total.max(1)).min(99)))
+        match self {
+            Self::None => {}
+            Self::Read(step, progress) => {
+                progress.send_replace(Some(format!("{step}: {} MiB", read >> 20)));
             }
-        };
-        progress.send_replace(Some(text));
+            Self::Written(step, total, progress) => {
+                let percent = (written.saturating_mul(100) / total.max(1)).min(99);
+                progress.send_replace(Some(format!("{step}: {percent}%")));
+            }
+        }
     }
 }
 
@@ -62,26 +64,30 @@ pub async fn transfer(mut command: Command, meter: Meter<'_>) -> Result<String, 
 /// # Errors
 /// If it fails or stalls.
 pub async fn supervise(process: Process, meter: Meter<'_>) -> Result<String, Error> {
-    let path = format!("/proc/{}/io", process.0.id().unwrap_or_default());
-    let stall = async {
-        let mut moved = 0;
-        let mut since = task_clock::now();
-        let mut limit = UNMETERED_TIME;
-        while since.elapsed() < limit {
-            if let Some((read, written)) = counts(&path) {
-                limit = STALL_TIME;
-                meter.show(read, written);
-                if read + written >= moved + MIN_BYTES {
-                    moved = read + written;
-                    since = task_clock::now();
-                }
-            }
-            task_clock::sleep(SAMPLE_INTERVAL).await;
-        }
-    };
-    success(finish(process, stall).await?)
+    let counts_path = format!("/proc/{}/io", process.0.id().unwrap_or_default());
+    success(finish(process, wait_for_stall(&counts_path, meter)).await?)
 }
 
+/// Shows the progress of a process, and returns once it has stalled.
+async fn wait_for_stall(counts_path: &str, meter: Meter<'_>) {
+    let mut moved = 0;
+    let mut since = task_clock::now();
+    let mut limit = UNMETERED_TIME;
+
+    while since.elapsed() < limit {
+        if let Some((read, written)) = counts(counts_path) {
+            limit = STALL_TIME;
+            meter.show(read, written);
+            if read + written >= moved + MIN_BYTES {
+                moved = read + written;
+                since = task_clock::now();
+            }
+        }
+        task_clock::sleep(SAMPLE_INTERVAL).await;
+    }
+}
+
+/// The bytes that a process has read, and those that it has written.
 fn counts(path: &str) -> Option<(u64, u64)> {
     let text = std::fs::read_to_string(path).ok()?;
     let count = |name| text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
@@ -96,8 +102,9 @@ pub(super) async fn request(command: &mut Command, limit: Duration) -> Result<Ou
 async fn finish(process: Process, expiry: impl Future<Output = ()>) -> Result<Output, Error> {
     let ended = process.finish(&[], Keep::Last(MAX_OUTPUT_BYTES), Leftovers::Await, expiry).await;
     let ended = ended.map_err(|error| Error::Failed(format!("cannot wait for restic: {error}")))?;
-    let [stdout, stderr] =
-        [&ended.stdout, &ended.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+
+    let stdout = String::from_utf8_lossy(&ended.stdout).into_owned();
+    let stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
     let status = ended.status.ok_or_else(|| {
         let cause = stderr.lines().next_back().unwrap_or("no response");
         Error::Failed(format!("restic makes no progress ({cause}); check the store and the network"))
@@ -113,13 +120,31 @@ pub fn success(output: Output) -> Result<String, Error> {
     if output.status.success() {
         return Ok(output.stdout);
     }
-    // Newer versions write the error of a command with `--json` as a JSON string.
-    let fatal = output.stderr.lines().find_map(|line| line.split_once("Fatal: ")?.1.split("\\n").next());
-    let fatal = fatal.map(|cause| cause.trim_start_matches("Fatal: ").trim_end_matches("\"}"));
-    let first = output.stderr.lines().find(|line| !line.is_empty()).filter(|line| !line.contains("Fatal: "));
-    let is_repeated = |line: &str| {
-        line.split_once(": ").zip(fatal).is_some_and(|((_, cause), fatal)| fatal.ends_with(cause))
-    };
-    let causes: Vec<&str> = fatal.into_iter().chain(first.filter(|line| !is_repeated(line))).collect();
+
+    let mut causes = Vec::new();
+    let fatal = output.stderr.lines().find_map(fatal_cause);
+    if let Some(fatal) = fatal {
+        causes.push(fatal);
+    }
+
+    // The first line is quoted too, unless the fatal error repeats its cause.
+    if let Some(first) = output.stderr.lines().find(|line| !line.is_empty())
+        && !first.contains("Fatal: ")
+    {
+        let is_repeated = first
+            .split_once(": ")
+            .is_some_and(|(_, cause)| fatal.is_some_and(|fatal| fatal.ends_with(cause)));
+        if !is_repeated {
+            causes.push(first);
+        }
+    }
+
     Err(Error::Failed(format!("restic failed ({}): {}", output.status, causes.join("; "))))
+}
+
+fn fatal_cause(line: &str) -> Option<&str> {
+    let (_, message) = line.split_once("Fatal: ")?;
+    // Newer versions write the error of a command with `--json` as a JSON string.
+    let first_line = message.split("\\n").next()?;
+    Some(first_line.trim_start_matches("Fatal: ").trim_end_matches("\"}"))
 }

@@ -39,6 +39,7 @@ pub(super) async fn run(
     versions::check_restic().await?;
     pgbackrest::check_supports(OLDEST_VERSION).await?;
     let users = check_databases(postgres).await?;
+
     if let Some(directory) = Directory::of(access, token)? {
         let ids = users.iter().map(|user| (user.name.clone(), user.uid.as_raw())).collect();
         if is_first {
@@ -48,6 +49,7 @@ pub(super) async fn run(
         }
         directory.check_users(&users).await?;
     }
+
     use_objects(access).await?;
     Restic::new(access)?.snapshots().await.map(drop).map_err(|error| {
         Error::Failed(format!(
@@ -92,36 +94,45 @@ async fn check_databases(postgres: &[PostgresSpec]) -> Result<Vec<User>, Error> 
 
 /// Lists the store, and creates, reads and deletes an empty repository. pgBackRest 2.60 has no command that writes an object.
 async fn use_objects(access: &Access) -> Result<(), Error> {
-    let failed = |action| move |error| Error::Failed(format!("cannot {action}: {error}"));
     let random = getrandom::u64().map_err(|error| Error::Failed(format!("cannot draw a name: {error}")))?;
     let cluster = cluster_of(access);
     let name = format!("_probe-{random:016x}");
     let files = PgBackRest::new(&Access { path: cluster.to_owned(), ..access.clone() })?;
     let restic = Restic::new(&Access { path: format!("{cluster}/{name}"), ..access.clone() })?;
+
     // The list comes first, because restic creates a missing bucket.
-    request(&files, "repo-ls", &[]).await.map_err(failed("list the store"))?;
-    let used = async {
-        restic.run_within(WRITE_TIME, "init", &[]).await.map_err(|error| {
-            Error::Failed(format!(
-                "cannot write an object: {error}; check the store's permissions and free space"
-            ))
-        })?;
-        // restic authenticates the content, so this also fails if the store has changed it.
-        restic
-            .run_within(READ_TIME, "cat", &["config", "--no-lock"])
-            .await
-            .map_err(failed("read an object"))?;
-        // A restore finds the WAL in this way.
-        let listed =
-            request(&files, "repo-ls", &["--recurse", &name]).await.map_err(failed("list the store"))?;
-        let is_listed = listed.lines().any(|line| line == "config");
-        if is_listed { Ok(()) } else { Err(Error::Failed(pgbackrest::CANNOT_LIST.to_owned())) }
-    };
-    let used = used.await;
+    request(&files, "repo-ls", &[]).await.map_err(cannot("list the store"))?;
+
+    // The objects are deleted after a failure too.
+    let used = write_and_read(&restic, &files, &name).await;
     let deleted = request(&files, "repo-rm", &["--recurse", &name]).await;
+    let deleted = deleted.map(drop).map_err(cannot("delete an object"));
+
     // Hosts with the same message are reported together, so it must not contain the random name.
-    used.and(deleted.map(drop).map_err(failed("delete an object")))
-        .map_err(|error| Error::Failed(error.to_string().replace(&name, "_probe")))
+    used.and(deleted).map_err(|error| Error::Failed(error.to_string().replace(&name, "_probe")))
+}
+
+/// Creates the repository of `restic`, which `files` knows as `name`, and reads it with both programs.
+async fn write_and_read(restic: &Restic, files: &PgBackRest, name: &str) -> Result<(), Error> {
+    restic.run_within(WRITE_TIME, "init", &[]).await.map_err(|error| {
+        Error::Failed(format!(
+            "cannot write an object: {error}; check the store's permissions and free space"
+        ))
+    })?;
+
+    // restic authenticates the content, so this also fails if the store has changed it.
+    restic.run_within(READ_TIME, "cat", &["config", "--no-lock"]).await.map_err(cannot("read an object"))?;
+
+    // A restore finds the WAL in this way.
+    let listed = request(files, "repo-ls", &["--recurse", name]).await.map_err(cannot("list the store"))?;
+    if !listed.lines().any(|line| line == "config") {
+        return Err(Error::Failed(pgbackrest::CANNOT_LIST.to_owned()));
+    }
+    Ok(())
+}
+
+fn cannot(action: &'static str) -> impl FnOnce(Error) -> Error {
+    move |error| Error::Failed(format!("cannot {action}: {error}"))
 }
 
 async fn request(program: &PgBackRest, verb: &str, arguments: &[&str]) -> Result<String, Error> {
@@ -156,6 +167,7 @@ impl<'a> Directory<'a> {
             file.write_all(&serde_json::to_vec(ids)?).await?;
             file.flush().await
         };
+
         write.await.map_err(|error| {
             Error::Failed(format!(
                 "cannot write to {}: {error}; mount a writable directory there on every host",
@@ -171,6 +183,7 @@ impl<'a> Directory<'a> {
                 "{root} is not shared: cannot read a file that another host has written ({error}); mount the same directory there on every host"
             ))
         })?;
+
         let others: BTreeMap<String, u32> = serde_json::from_slice(&json).unwrap_or_default();
         match ids.iter().find(|(name, id)| others.get(*name).is_some_and(|other| other != *id)) {
             Some((name, _)) => Err(Error::Failed(format!(

@@ -33,7 +33,8 @@ const MAX_FILE_BYTES: usize = (1 << 30) + (1 << 20);
 type Version = (u64, u64);
 
 fn version(snapshot: &Snapshot) -> Option<Version> {
-    snapshot.hostname.parse().ok().zip(snapshot.number("revision"))
+    let incarnation = snapshot.hostname.parse().ok()?;
+    Some((incarnation, snapshot.number("revision")?))
 }
 
 pub(super) async fn save(
@@ -45,13 +46,17 @@ pub(super) async fn save(
     check_mounted(access).await?;
     let restic = Restic::new(access)?;
     let earlier = within(OPEN_TIME, restic.open()).await?;
+
     // Unlike a pipe, a file cannot end early, so the snapshot is complete at once.
     let input = MemoryFile::new(&file.0)?;
-    let tags = format!("{},revision={}", restic::tags(time, file.0.len() as u64), own.1);
+    let (incarnation, revision) = own;
+    let tags = format!("{},revision={revision}", restic::tags(time, file.0.len() as u64));
     let mut command = restic.command("backup");
-    command.args(["--stdin", "--stdin-filename", FILE_NAME, "--host", &own.0.to_string(), "--tag", &tags]);
+    command.args(["--stdin", "--stdin-filename", FILE_NAME]);
+    command.args(["--host", &incarnation.to_string(), "--tag", &tags]);
     command.stdin(File::open(input.path()).map_err(Error::io("open", input.path()))?);
     let saved = restic::transfer(command, Meter::None).await;
+
     let expired = expired(&earlier, own);
     if saved.is_err() || expired.len() >= EXPIRY_BATCH {
         // Only stale locks are removed, because a former leader may still be writing.
@@ -62,7 +67,8 @@ pub(super) async fn save(
     }
     saved?;
 
-    if earlier.iter().filter_map(version).any(|(incarnation, _)| incarnation > own.0) {
+    // B22: the kit restores the state of the highest incarnation.
+    if earlier.iter().filter_map(version).any(|(other, _)| other > incarnation) {
         return Err(Error::Failed(
             "another cluster was rebuilt from these backups, and the recovery kit now restores that one; if it was \
              abandoned, run 'musterctl backup disable', and enable backups with another URL and a new kit"
@@ -75,28 +81,37 @@ pub(super) async fn save(
 /// A cluster never removes the backups of its successor.
 fn expired(all: &[Snapshot], own: Version) -> Vec<&str> {
     let mut older: Vec<_> =
-        all.iter().filter(|it| version(it).is_some_and(|version| version <= own)).collect();
-    older.sort_by_key(|it| Reverse(version(it)));
-    let mut days = BTreeSet::new();
-    let unneeded = older.into_iter().enumerate().filter(|(index, it)| {
-        let is_daily = days.len() < KEPT_DAYS && days.insert(it.number("time").map(|time| time / DAY_MS));
-        !is_daily && *index >= KEPT_LATEST
-    });
-    unneeded.map(|(_, it)| it.id.as_str()).collect()
+        all.iter().filter(|snapshot| version(snapshot).is_some_and(|version| version <= own)).collect();
+    older.sort_by_key(|snapshot| Reverse(version(snapshot)));
+
+    let mut kept_days = BTreeSet::new();
+    let mut expired = Vec::new();
+    for (index, snapshot) in older.into_iter().enumerate() {
+        // The latest come first, so the first one of a day is that day's last backup.
+        let day = snapshot.number("time").map(|time| time / DAY_MS);
+        if kept_days.len() < KEPT_DAYS && !kept_days.contains(&day) {
+            kept_days.insert(day);
+        } else if index >= KEPT_LATEST {
+            expired.push(snapshot.id.as_str());
+        }
+    }
+    expired
 }
 
 pub(super) async fn fetch(access: &Access, accept_loss: bool) -> Result<StateFile, Error> {
     check_mounted(access).await?;
     let restic = Restic::new(access)?;
     let all = within(OPEN_TIME, restic.restorable_snapshots(accept_loss)).await?;
-    let mut candidates: Vec<_> = all.iter().filter(|it| version(it).is_some()).collect();
-    candidates.sort_by_key(|it| Reverse(version(it)));
+
+    let mut candidates: Vec<_> = all.iter().filter(|snapshot| version(snapshot).is_some()).collect();
+    candidates.sort_by_key(|snapshot| Reverse(version(snapshot)));
     if candidates.is_empty() {
         return Err(Error::Failed(format!(
             "{} has no backup in {}; check the recovery kit",
             access.location.url, access.path
         )));
     }
+
     restore_first(candidates, accept_loss, |snapshot| download(&restic, &snapshot.id)).await
 }
 
@@ -104,6 +119,7 @@ async fn download(restic: &Restic, id: &str) -> Result<StateFile, Error> {
     let dump = process::spawn(restic.reader("dump").args([id, FILE_NAME]))?;
     let ended = dump.finish(&[], Keep::First(MAX_FILE_BYTES), Leftovers::Await, std::future::pending()).await;
     let ended = ended.map_err(|error| Error::Failed(format!("cannot wait for restic: {error}")))?;
+
     let stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
     restic::success(Output { status: ended.status.unwrap_or_default(), stdout: String::new(), stderr })?;
     Ok(StateFile(ended.stdout))

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod codec;
+pub mod error_reason;
 pub mod outcome;
 pub mod rpc;
 

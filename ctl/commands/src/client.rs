@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use muster_proto::error_reason::ErrorReason;
 use muster_proto::outcome;
 use muster_proto::v1::RequestId;
 use muster_proto::v1::cluster_client::ClusterClient;
@@ -53,8 +54,6 @@ type Attempt<'a> = dyn Fn(Grpc, Duration) -> LocalBoxFuture<'a, Result<(), Statu
 /// The first round through the endpoints skips an agent that is slow to accept; later rounds allow more time.
 const CONNECT_FIRST: Duration = Duration::from_millis(300);
 const CONNECT_LATER: Duration = Duration::from_secs(2);
-/// The reason given for an agent that has not accepted the connection within these limits.
-const CONNECT_TIMED_OUT: &str = "connection timed out";
 /// The reason given for an endpoint that needs credentials, if the client has none.
 const NO_CERTIFICATE: &str = "no client certificate is configured";
 /// The delay between two rounds doubles from the first value up to the longest.
@@ -327,15 +326,15 @@ impl Client {
         }
     }
 
-    /// Classifies a connection failure: the agent was unreachable, or it rejected this user.
-    fn unreachable(&self, why: String) -> Again {
+    /// Replaces the cause of a connection failure if the agent has rejected this user.
+    fn unless_rejected(&self, unreachable: Again) -> Again {
         let own = self.live.as_ref().map(|live| live.credentials().identity().ends.0);
         let explain = |(cause, expires_ms)| rejection::reason(cause, expires_ms, crate::clock::wall_ms());
         match self.disconnect.cause().zip(own).and_then(explain) {
             Some(why) => {
                 Again::Rejected(Failure::Rejected { endpoint: self.endpoints[self.next].to_string(), why })
             }
-            None => Again::Unreachable(why),
+            None => unreachable,
         }
     }
 
@@ -356,8 +355,8 @@ impl Client {
         self.disconnect = DisconnectWatch::default();
         let connecting = connect_to(uri, &self.endpoints[self.next], self.live.as_ref(), &self.disconnect);
         match timeout(limit.min(left), connecting).await {
-            Err(_) => Err(self.unreachable(CONNECT_TIMED_OUT.to_owned())),
-            Ok(Err(why)) => Err(self.unreachable(why)),
+            Err(_) => Err(self.unless_rejected(Again::TimedOut)),
+            Ok(Err(why)) => Err(self.unless_rejected(why)),
             Ok(Ok(channel)) => Ok(self.adopt(Transport::new(channel))),
         }
     }
@@ -396,7 +395,7 @@ impl Client {
 
     fn classify(&mut self, status: &Status) -> Try {
         if is_transport(status) {
-            let why = self.unreachable(innermost(status));
+            let why = self.unless_rejected(connection_failure(status));
             // An agent that rejects the certificate in the handshake has read no request.
             self.in_doubt |= self.answered || !matches!(why, Again::Rejected(_));
             return Try::Again(why);
@@ -446,16 +445,18 @@ async fn connect_to(
     endpoint: &Endpoint,
     live: Option<&ReloadableCredentials>,
     disconnect: &DisconnectWatch,
-) -> Result<Channel, String> {
-    let settings = tonic::transport::Endpoint::from_shared(uri).map_err(|error| innermost(&error))?;
+) -> Result<Channel, Again> {
+    let settings =
+        tonic::transport::Endpoint::from_shared(uri).map_err(|error| connection_failure(&error))?;
     let settings = with_keepalive(settings).tcp_nodelay(true);
     let connected = if let Endpoint::Tcp(address) = endpoint {
-        let connector = SecureConnector::new(live.ok_or(NO_CERTIFICATE)?.clone(), address, Expected::AnyNode);
+        let live = live.ok_or_else(|| Again::Unreachable(NO_CERTIFICATE.to_owned()))?;
+        let connector = SecureConnector::new(live.clone(), address, Expected::AnyNode);
         settings.connect_with_connector(disconnect.connector(connector)).await
     } else {
         settings.connect().await
     };
-    connected.map_err(|error| innermost(&error))
+    connected.map_err(|error| connection_failure(&error))
 }
 
 fn with_keepalive(settings: tonic::transport::Endpoint) -> tonic::transport::Endpoint {
@@ -463,6 +464,19 @@ fn with_keepalive(settings: tonic::transport::Endpoint) -> tonic::transport::End
         .http2_keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)
+}
+
+/// Classifies the failure of a connection by its root cause.
+fn connection_failure(error: &(dyn Error + 'static)) -> Again {
+    let root = std::iter::successors(Some(error), |&error| error.source()).last();
+    let kind = root.and_then(|root| root.downcast_ref::<std::io::Error>()).map(std::io::Error::kind);
+
+    let text = innermost(error);
+    if kind == Some(std::io::ErrorKind::PermissionDenied) {
+        Again::Denied(text)
+    } else {
+        Again::Unreachable(text)
+    }
 }
 
 /// The root cause of an error: 'connection refused', not 'transport error'.
@@ -496,8 +510,8 @@ fn is_transport(status: &Status) -> bool {
 
 /// An agent's error with its code, hint and exit status.
 fn failure_from_status(status: &Status) -> Failure {
-    // Released agents mark this error only by its text.
-    if status.message().starts_with("there is no method ") {
+    let reason = ErrorReason::of(status);
+    if reason == Some(ErrorReason::UnknownMethod) {
         return Failure::Remote {
             code: "MU1035".to_owned(),
             message: format!("the agent or its leader is too old for this operation ({})", status.message()),
@@ -506,6 +520,7 @@ fn failure_from_status(status: &Status) -> Failure {
                     .to_owned(),
             ),
             exit: Exit::Refused,
+            reason,
         };
     }
     let exit = match (metadata(status, "muster-exit"), status.code()) {
@@ -530,6 +545,7 @@ fn failure_from_status(status: &Status) -> Failure {
         message,
         hint: metadata(status, "muster-hint").map(str::to_owned),
         exit,
+        reason,
     }
 }
 
@@ -557,6 +573,13 @@ mod tests {
         let error =
             std::io::Error::other("peer closed connection: https://docs.rs/rustls/index.html#unexpected-eof");
         assert_eq!(innermost(&error), "peer closed connection");
+    }
+
+    #[test]
+    fn a_denied_connection_is_recognised_by_its_error_kind() {
+        let failure = |kind| connection_failure(&std::io::Error::new(kind, "any text"));
+        assert!(matches!(failure(std::io::ErrorKind::PermissionDenied), Again::Denied(_)));
+        assert!(matches!(failure(std::io::ErrorKind::ConnectionRefused), Again::Unreachable(_)));
     }
 
     #[test]

@@ -244,7 +244,7 @@ pub async fn check_reachable(endpoints: &[Endpoint]) -> Option<Failure> {
         Some((endpoint.to_string(), why))
     });
     let tried = join_all(failures).await.into_iter().collect::<Option<_>>()?;
-    Some(Failure::NoAgent { tried })
+    Some(Failure::NoAgent { tried, is_denied: false })
 }
 
 #[derive(Default, Deserialize)]

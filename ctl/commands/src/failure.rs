@@ -1,13 +1,25 @@
 //! Errors, each with an exit status, a stable code and a remedy.
 
 mod no_agent;
+mod object_kind;
 
 use std::time::Duration;
+
+use muster_proto::error_reason::ErrorReason;
 
 use crate::context::ContextError;
 use crate::exit::Exit;
 use crate::file::FileError;
 use crate::time_format;
+
+pub use object_kind::ObjectKind;
+
+/// The note in an error that a write has [`WriteOutcome::Unknown`].
+pub const MAY_BE_APPLIED: &str = "the change may have been applied, or may still be applied";
+/// The note in an error that a write has [`WriteOutcome::Applied`].
+pub const ALREADY_APPLIED: &str = "the command had already applied a change";
+/// The note in a hint that only the wait for an applied change has ended.
+pub const STILL_IN_PROGRESS: &str = "the operation continues in the cluster";
 
 /// The effect of the writes of a command that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,12 +54,16 @@ pub enum Failure {
         hint: Option<String>,
         /// The exit status that the agent specifies.
         exit: Exit,
+        /// The cause, if the code has several that are treated differently.
+        reason: Option<ErrorReason>,
     },
     /// No agent could be reached.
     #[error("no agent could be reached; tried {}", tried_list(.tried))]
     NoAgent {
         /// Each endpoint and why it failed.
         tried: Vec<(String, String)>,
+        /// Whether the operating system did not permit one of the connections.
+        is_denied: bool,
     },
     /// Every host has refused the SSH login or the relay.
     #[error("no SSH login was accepted; tried {}", tried_list(.tried))]
@@ -112,7 +128,7 @@ pub enum Failure {
     #[error("there is no {kind} {name}{}", nearest_text(.nearest))]
     NoSuch {
         /// The kind of object.
-        kind: &'static str,
+        kind: ObjectKind,
         name: String,
         /// The most similar existing name.
         nearest: Option<String>,
@@ -167,14 +183,14 @@ pub enum Failure {
     },
 }
 
-fn outcome_text(failure: &Failure, outcome: WriteOutcome) -> &'static str {
+fn outcome_text(failure: &Failure, outcome: WriteOutcome) -> String {
     // These errors already describe the result of an applied change.
     let is_result = failure.code() == "MU9008"
         || matches!(failure, Failure::TimedOut { goes_on: true, .. } | Failure::Backup { .. });
     match outcome {
-        WriteOutcome::Unknown => "; the change may have been applied, or may still be applied",
-        WriteOutcome::Applied if is_result => "",
-        WriteOutcome::Applied => "; the command had already applied a change",
+        WriteOutcome::Unknown => format!("; {MAY_BE_APPLIED}"),
+        WriteOutcome::Applied if is_result => String::new(),
+        WriteOutcome::Applied => format!("; {ALREADY_APPLIED}"),
     }
 }
 
@@ -188,6 +204,16 @@ fn nearest_text(nearest: &Option<String>) -> String {
 }
 
 impl Failure {
+    /// The cause that an agent has specified in addition to the code.
+    #[must_use]
+    pub fn reason(&self) -> Option<ErrorReason> {
+        match self {
+            Self::Remote { reason, .. } => *reason,
+            Self::Edited { failure, .. } | Self::AfterWrite { failure, .. } => failure.reason(),
+            _ => None,
+        }
+    }
+
     /// The exit status.
     pub fn exit(&self) -> Exit {
         match self {
@@ -213,13 +239,7 @@ impl Failure {
     pub fn code(&self) -> &str {
         match self {
             Self::Remote { code, .. } => code,
-            Self::NoSuch { kind: "node", .. } => "MU1003",
-            Self::NoSuch { kind: "service", .. } => "MU1004",
-            Self::NoSuch { kind: "volume", .. } => "MU1086",
-            Self::NoSuch { kind: "user", .. } => "MU1040",
-            Self::NoSuch { kind: "secret", .. } => "MU1060",
-            Self::NoSuch { kind: "hook", .. } => "MU1082",
-            Self::NoSuch { .. } => "MU1005",
+            Self::NoSuch { kind, .. } => kind.code(),
             Self::Usage(_) => "MU9001",
             Self::NoAgent { .. } => "MU9002",
             Self::File(_) | Self::Import { .. } => "MU9003",
@@ -254,7 +274,7 @@ impl Failure {
                 let before = failure.hint().map(|hint| hint + "; ").unwrap_or_default();
                 Some(format!("{before}before you repeat the command, look for the change in 'musterctl audit'"))
             }
-            Self::NoAgent { tried } => Some(no_agent::hint(tried).to_owned()),
+            Self::NoAgent { tried, is_denied } => Some(no_agent::hint(tried, *is_denied).to_owned()),
             Self::LoginRefused { .. } => Some(no_agent::LOGIN_REFUSED.to_owned()),
             Self::NoCertificate { .. } => Some(
                 "specify a context that contains a certificate (--context FILE or MUSTER_CONTEXT), which an \
@@ -268,7 +288,7 @@ impl Failure {
                     .to_owned(),
             ),
             Self::TimedOut { goes_on: true, .. } => {
-                Some("the operation continues in the cluster; check its progress with 'musterctl status'".to_owned())
+                Some(format!("{STILL_IN_PROGRESS}; check its progress with 'musterctl status'"))
             }
             Self::TimedOut { .. } => Some("increase --timeout to wait longer".to_owned()),
             Self::Unconfirmed { .. } => Some("add --yes to confirm".to_owned()),
@@ -276,19 +296,7 @@ impl Failure {
             Self::Import { hint, .. } | Self::Setup { hint, .. } => Some((*hint).to_owned()),
             Self::Context(error) => Some(error.hint().to_owned()),
             Self::Usage(_) => Some("add --help to any command for usage and examples".to_owned()),
-            Self::NoSuch { kind: "node", .. } => Some("list the nodes with 'musterctl node list'".to_owned()),
-            Self::NoSuch { kind: "run", .. } => Some("list the runs with 'musterctl job history JOB'".to_owned()),
-            Self::NoSuch { kind: "route", .. } => Some("list the routes with 'musterctl route list'".to_owned()),
-            Self::NoSuch { kind: "port", .. } => {
-                Some("list the named ports with 'musterctl service endpoints --all'".to_owned())
-            }
-            Self::NoSuch { kind: "volume" | "copy", .. } => {
-                Some("list the volumes and their copies with 'musterctl volume list'".to_owned())
-            }
-            Self::NoSuch { kind: kind @ ("user" | "secret" | "hook"), .. } => {
-                Some(format!("list the {kind}s with 'musterctl {kind} list'"))
-            }
-            Self::NoSuch { .. } => Some("list the services with 'musterctl service list'".to_owned()),
+            Self::NoSuch { kind, .. } => Some(kind.hint().to_owned()),
             Self::NoQuorum(_) => Some(
                 "nothing can fail over until you restore a majority of the voters; '--stale' shows one agent's \
                  local state; if the voters are permanently lost, see 'muster recover --help'"

@@ -9,7 +9,7 @@ use muster_view::plan::Plan;
 
 use crate::client::Client;
 use crate::context::nearest_name;
-use crate::failure::Failure;
+use crate::failure::{Failure, ObjectKind};
 use crate::output::{self, Printer};
 
 /// The default timeout of a command, including retries and waiting.
@@ -123,7 +123,7 @@ impl Run {
 /// # Errors
 /// [`Failure::NoSuch`] with the nearest name.
 pub fn find_named<'a, T>(
-    kind: &'static str,
+    kind: ObjectKind,
     name: &str,
     items: &'a [T],
     name_of: fn(&T) -> &str,
@@ -140,7 +140,7 @@ pub fn find_named<'a, T>(
 /// # Errors
 /// As [`find_named`].
 pub fn find_node<'a>(status: &'a pb::ClusterStatus, name: &str) -> Result<&'a pb::NodeStatus, Failure> {
-    find_named("node", name, &status.nodes, |node| &node.name)
+    find_named(ObjectKind::Node, name, &status.nodes, |node| &node.name)
 }
 
 /// The service of that name.
@@ -148,7 +148,7 @@ pub fn find_node<'a>(status: &'a pb::ClusterStatus, name: &str) -> Result<&'a pb
 /// # Errors
 /// As [`find_named`].
 pub fn find_service<'a>(status: &'a pb::ClusterStatus, name: &str) -> Result<&'a pb::ServiceStatus, Failure> {
-    find_named("service", name, &status.services, |service| &service.name)
+    find_named(ObjectKind::Service, name, &status.services, |service| &service.name)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use muster_commands::exit::Exit;
 use muster_commands::failure::{Failure, WriteOutcome};
 use muster_commands::output::error_json;
+use muster_proto::error_reason::ErrorReason;
 
 const USAGE_HINT: &str = "/v1/openapi.json describes every route and its parameters";
 /// The remedy for a missing role.
@@ -125,7 +126,7 @@ fn hint_for_http(failure: &Failure) -> Option<&'static str> {
         }
         "MU2009" => "close other streams or dashboards, or use another agent",
         "MU2010" => "retry with a longer 'wait'; the operation may still be in progress",
-        "MU2030" if failure.to_string().starts_with("permission denied for ") => ROLE_HINT,
+        "MU2030" if failure.reason() == Some(ErrorReason::NotAllowed) => ROLE_HINT,
         "MU2034" => "send the request to an agent that is not a worker",
         _ => return None,
     })

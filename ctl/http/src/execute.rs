@@ -91,7 +91,7 @@ fn interrupted(is_stopping: bool) -> Failure {
         ("MU2042", Exit::Denied, "its credential was revoked or has expired", hint)
     };
     let message = format!("the request was interrupted: {cause}; if it is a write, it may have been applied");
-    Failure::Remote { code: code.to_owned(), message, hint: Some(hint.to_owned()), exit }
+    Failure::Remote { code: code.to_owned(), message, hint: Some(hint.to_owned()), exit, reason: None }
 }
 
 /// Parses a command line without the program name.

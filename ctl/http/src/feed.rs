@@ -124,6 +124,7 @@ impl Latest {
                 message: failure.to_string(),
                 hint: failure.hint(),
                 exit: failure.exit(),
+                reason: failure.reason(),
             })),
             None => self.snapshot.clone().filter(|snapshot| !snapshot.is_overdue()).map(Ok),
         }

@@ -5,6 +5,7 @@ pub mod remedy;
 
 use muster_core::id::NodeId;
 use muster_core::refusal::{Refusal, RefusalClass};
+use muster_proto::error_reason::{ErrorReason, REASON_KEY};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
@@ -19,13 +20,6 @@ pub const LEADER_KEY: &str = "muster-leader";
 
 /// The metadata key that marks a refusal as already recorded in the log, so that it is not recorded again.
 pub const JUDGED_KEY: &str = "muster-judged";
-
-/// The metadata key that distinguishes causes which share a stable code.
-pub const REASON_KEY: &str = "muster-reason";
-/// The reason of [`ApiError::NodeRemoved`].
-const NODE_REMOVED_REASON: &str = "node-removed";
-/// The end of the message of [`ApiError::NodeRemoved`]. It must not change: older versions of `muster leave` match it.
-const NODE_REMOVED_TEXT: &str = "it was removed from the cluster";
 
 const NO_LEADER: &str = "MU2001";
 const NO_QUORUM: &str = "MU2002";
@@ -55,6 +49,9 @@ pub enum ApiError {
     /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
+    /// This version does not have the gRPC method. It shares the code of [`Self::Invalid`].
+    #[error("there is no method {0}")]
+    UnknownMethod(String),
     /// The service spec needs a feature that all agents now support, but whose feature level is not active yet.
     #[error("service {0} needs a feature that is not active yet: the last agent has just been upgraded")]
     NotInForce(String),
@@ -134,7 +131,7 @@ pub enum ApiError {
         why: String,
     },
     /// The caller is a node that was removed from the cluster. It shares the code of [`Self::NotAdmitted`].
-    #[error("access denied for node #{0}: {NODE_REMOVED_TEXT}")]
+    #[error("access denied for node #{0}: it was removed from the cluster")]
     NodeRemoved(NodeId),
     /// The caller's certificate is newer than this agent's state.
     #[error("the certificate of {0} has not been replicated to this agent yet, try again")]
@@ -209,7 +206,7 @@ impl ApiError {
             Self::Refused(refusal) | Self::Judged(refusal) => refusal.code(),
             Self::NoLeader(_) => NO_LEADER,
             Self::NoQuorum { .. } => NO_QUORUM,
-            Self::Invalid(_) => "MU2003",
+            Self::Invalid(_) | Self::UnknownMethod(_) => "MU2003",
             Self::OtherCluster(_) => "MU2004",
             Self::NotLeader { .. } => "MU2005",
             Self::WhichInstance { .. } => "MU2006",
@@ -247,6 +244,17 @@ impl ApiError {
         }
     }
 
+    /// The cause, if clients distinguish it from others with the same code.
+    #[must_use]
+    pub fn reason(&self) -> Option<ErrorReason> {
+        match self {
+            Self::UnknownMethod(_) => Some(ErrorReason::UnknownMethod),
+            Self::NotAllowed { .. } => Some(ErrorReason::NotAllowed),
+            Self::NodeRemoved(_) => Some(ErrorReason::NodeRemoved),
+            _ => None,
+        }
+    }
+
     /// The error's code, gRPC status, exit status and hint.
     pub fn facts(&self) -> Facts {
         let (grpc, exit) = match self {
@@ -260,7 +268,9 @@ impl ApiError {
             | Self::NoSecretKey(_)
             | Self::NotInForce(_) => (Code::Unavailable, 75),
             Self::NoQuorum { .. } => (Code::Unavailable, 106),
-            Self::Invalid(_) | Self::WhichInstance { .. } => (Code::InvalidArgument, 64),
+            Self::Invalid(_) | Self::UnknownMethod(_) | Self::WhichInstance { .. } => {
+                (Code::InvalidArgument, 64)
+            }
             Self::NoSuchZone(_) => (Code::NotFound, 105),
             Self::BadDeclaration(_) => (Code::InvalidArgument, 78),
             Self::OtherCluster(_)
@@ -329,8 +339,8 @@ impl From<ApiError> for Status {
         if matches!(error, ApiError::Judged(_) | ApiError::NameOfLostNode(_)) {
             put(JUDGED_KEY, "1");
         }
-        if matches!(error, ApiError::NodeRemoved(_)) {
-            put(REASON_KEY, NODE_REMOVED_REASON);
+        if let Some(reason) = error.reason() {
+            put(REASON_KEY, reason.as_str());
         }
         if let ApiError::NotLeader { leader: Some(leader), .. } = &error {
             put(LEADER_KEY, &leader.to_string());
@@ -376,13 +386,8 @@ pub fn leader_of(status: &Status) -> Option<u64> {
 }
 
 /// Whether the calling node was refused because it was removed from the cluster.
-///
-/// Older agents send no reason, so a status without one is recognised by its message.
 pub fn is_node_removed(status: &Status) -> bool {
-    match status.metadata().get(REASON_KEY) {
-        Some(reason) => reason == NODE_REMOVED_REASON,
-        None => status.message().ends_with(NODE_REMOVED_TEXT),
-    }
+    ErrorReason::of(status) == Some(ErrorReason::NodeRemoved)
 }
 
 /// Whether the status comes from a Muster agent, rather than from the transport.
@@ -461,6 +466,17 @@ mod tests {
         assert!(status.message().ends_with("it was removed from the cluster"));
         assert_eq!(status.code(), Code::PermissionDenied);
         assert_eq!((meta(&status, CODE_KEY), meta(&status, EXIT_KEY)), ("MU2031".into(), "77".into()));
+    }
+
+    #[test]
+    fn errors_that_share_a_code_carry_their_reason() {
+        let unknown = Status::from(ApiError::UnknownMethod("/a".into()));
+        assert_eq!(meta(&unknown, CODE_KEY), "MU2003");
+        assert_eq!(meta(&unknown, REASON_KEY), "unknown-method");
+
+        let denied =
+            Status::from(ApiError::NotAllowed { caller: "user bob".into(), needs: "the role admin" });
+        assert_eq!(meta(&denied, REASON_KEY), "not-allowed");
     }
 
     #[test]

@@ -144,8 +144,7 @@ impl Authorizer {
 
     fn authorize(&self, caller: &Caller, path: &str) -> Result<(), ApiError> {
         let principal = &caller.principal;
-        let needs =
-            access::needs(path).ok_or_else(|| ApiError::Invalid(format!("there is no method {path}")))?;
+        let needs = access::needs(path).ok_or_else(|| ApiError::UnknownMethod(path.to_owned()))?;
         let state = self.state.borrow().clone();
         admit(&state, principal, clock::wall_now())?;
         let not_allowed = || match principal.scope() {

@@ -6,7 +6,7 @@ use axum::extract::{Path, State};
 use axum::routing::post;
 use axum::{Json, Router};
 use muster_commands::context::Endpoint;
-use muster_commands::failure::Failure;
+use muster_commands::failure::{Failure, ObjectKind};
 use muster_http::error::ApiFailure;
 use muster_http::local::{LinkRequests, LocalDashboard, LocalOptions};
 use serde::Serialize;
@@ -90,7 +90,7 @@ impl Dashboard {
 
 fn perform(cluster: &mut DevCluster, name: String, action: Action) -> Result<NodeReply, Failure> {
     let Ok(node) = cluster.node_mut(&name) else {
-        return Err(Failure::NoSuch { kind: "node", name, nearest: None });
+        return Err(Failure::NoSuch { kind: ObjectKind::Node, name, nearest: None });
     };
     let (result, changed, outcome) = match (action, node.is_running()) {
         (Action::Crash, true) => (node.crash(), true, "crashed: its agent and its guard were killed"),

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::login::{Login, LoginState};
 use super::relay_session::LoginError;
 use super::retry::{Again, RetryRound};
-use super::{CONNECT_TIMED_OUT, Client, Grpc, Transport};
+use super::{Client, Grpc, Transport};
 use crate::context::Endpoint;
 use crate::failure::Failure;
 
@@ -53,7 +53,9 @@ impl Client {
             match login.state() {
                 LoginState::Open { channel, .. } => return Ok(self.adopt(Transport::new(channel))),
                 LoginState::Failed(LoginError::Refused(why)) => return Err(Again::LoginRefused(why)),
-                LoginState::Failed(LoginError::Unreachable(why)) => return Err(self.unreachable(why)),
+                LoginState::Failed(LoginError::Unreachable(why)) => {
+                    return Err(self.unless_rejected(Again::Unreachable(why)));
+                }
                 LoginState::Pending => {}
             }
             let waited = login.started.elapsed();
@@ -61,7 +63,7 @@ impl Client {
             let is_overdue =
                 tried.iter().filter_map(login_duration).any(|took| waited >= HEAD_START + took * SLOW_FACTOR);
             if is_overtaken || is_overdue || Instant::now() >= self.deadline {
-                return Err(Again::Unreachable(CONNECT_TIMED_OUT.to_owned()));
+                return Err(Again::TimedOut);
             }
             sleep(POLL_INTERVAL).await;
         }

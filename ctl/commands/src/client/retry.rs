@@ -4,13 +4,17 @@ use std::time::Duration;
 
 use muster_core::backoff::Backoff;
 
-use super::{CONNECT_TIMED_OUT, PAUSE_FIRST, PAUSE_LONGEST};
+use super::{PAUSE_FIRST, PAUSE_LONGEST};
 use crate::failure::Failure;
 
 /// The reason for a retry.
 pub(super) enum Again {
     /// The agent is unreachable.
     Unreachable(String),
+    /// The connection was not established in time.
+    TimedOut,
+    /// The operating system does not permit the connection.
+    Denied(String),
     /// The SSH login was refused, and is not repeated.
     LoginRefused(String),
     /// The agent returned a temporary error.
@@ -31,6 +35,10 @@ pub(super) struct RetryRound {
     unreachable: Vec<(String, String)>,
     /// The number of entries of `unreachable` that are refused logins.
     refused: usize,
+    /// Whether `unreachable` has an entry for [`Again::TimedOut`].
+    has_timed_out: bool,
+    /// Whether `unreachable` has an entry for [`Again::Denied`].
+    is_denied: bool,
     transient: Option<Failure>,
     /// The last temporary error of the previous rounds.
     previous_transient: Option<Failure>,
@@ -48,6 +56,8 @@ impl RetryRound {
             endpoints,
             unreachable: Vec::new(),
             refused: 0,
+            has_timed_out: false,
+            is_denied: false,
             transient: None,
             previous_transient: None,
             elsewhere: None,
@@ -72,6 +82,14 @@ impl RetryRound {
         self.tries += 1;
         match why {
             Again::Unreachable(reason) => self.unreachable.push((endpoint, reason)),
+            Again::TimedOut => {
+                self.has_timed_out = true;
+                self.unreachable.push((endpoint, "connection timed out".to_owned()));
+            }
+            Again::Denied(reason) => {
+                self.is_denied = true;
+                self.unreachable.push((endpoint, reason));
+            }
             Again::LoginRefused(reason) => {
                 self.refused += 1;
                 self.unreachable.push((endpoint, reason));
@@ -111,7 +129,7 @@ impl RetryRound {
 
     /// Whether a connection has exceeded the short time limit, and may succeed in the next round.
     pub(super) fn has_skipped_slow_agent(&self) -> bool {
-        self.skips_slow_agents() && self.unreachable.iter().any(|(_, why)| why == CONNECT_TIMED_OUT)
+        self.skips_slow_agents() && self.has_timed_out
     }
 
     /// Whether all agents were reached and none of them will ever serve the request.
@@ -134,6 +152,8 @@ impl RetryRound {
         self.pause = Backoff::new(PAUSE_FIRST, PAUSE_LONGEST).after(self.pause);
         self.unreachable.clear();
         self.refused = 0;
+        self.has_timed_out = false;
+        self.is_denied = false;
         self.previous_transient = self.transient.take();
         self.elsewhere = None;
         self.cut_off = None;
@@ -146,7 +166,7 @@ impl RetryRound {
             return Failure::LoginRefused { tried: self.unreachable };
         }
         let transient = self.transient.or(self.cut_off).or(self.elsewhere).or(self.rejected);
-        transient.unwrap_or(Failure::NoAgent { tried: self.unreachable })
+        transient.unwrap_or(Failure::NoAgent { tried: self.unreachable, is_denied: self.is_denied })
     }
 }
 
@@ -167,17 +187,16 @@ mod tests {
 
     #[test]
     fn a_slow_agent_gets_one_more_round() {
-        let timed_out = || Again::Unreachable(CONNECT_TIMED_OUT.to_owned());
         let mut round = RetryRound::new(2);
         round.add("a".to_owned(), Again::Unreachable("refused".to_owned()));
         assert!(!round.has_skipped_slow_agent());
-        round.add("b".to_owned(), timed_out());
+        round.add("b".to_owned(), Again::TimedOut);
         assert!(round.has_skipped_slow_agent());
         round.start_next();
-        round.add("a".to_owned(), timed_out());
+        round.add("a".to_owned(), Again::TimedOut);
         assert!(!round.has_skipped_slow_agent());
         let mut alone = RetryRound::new(1);
-        alone.add("a".to_owned(), timed_out());
+        alone.add("a".to_owned(), Again::TimedOut);
         assert!(!alone.has_skipped_slow_agent(), "it had the long limit");
     }
 
@@ -198,7 +217,7 @@ mod tests {
     }
 
     fn failure_with(exit: Exit) -> Failure {
-        Failure::Remote { code: "MU".to_owned(), message: String::new(), hint: None, exit }
+        Failure::Remote { code: "MU".to_owned(), message: String::new(), hint: None, exit, reason: None }
     }
 
     #[test]

@@ -47,9 +47,13 @@ pub async fn check(run: &mut Run) -> Result<Exit, Failure> {
     }
     match cut_short {
         _ if check.plan.changes => Ok(Exit::Attention),
-        Some(message) => {
-            Err(Failure::Remote { code: TIMED_OUT.to_owned(), message, hint: None, exit: Exit::TimedOut })
-        }
+        Some(message) => Err(Failure::Remote {
+            code: TIMED_OUT.to_owned(),
+            message,
+            hint: None,
+            exit: Exit::TimedOut,
+            reason: None,
+        }),
         None => Ok(Exit::Done),
     }
 }

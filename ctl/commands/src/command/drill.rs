@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::{Run, find_node, find_service, listed};
 use crate::cli::drill::DrillArgs;
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, ObjectKind};
 use crate::progress::Progress;
 use crate::wait::service::Instance;
 use crate::wait::service::output::with_current_output;
@@ -93,7 +93,7 @@ fn resolve(status: &pb::ClusterStatus, target: &str) -> Result<pb::DrillRequest,
             Err(Failure::NoSuch { nearest: None, .. }),
         ) => Err(failure),
         (_, Err(Failure::NoSuch { name, nearest, .. })) if !target.contains('/') => {
-            Err(Failure::NoSuch { kind: "service or node", name, nearest })
+            Err(Failure::NoSuch { kind: ObjectKind::ServiceOrNode, name, nearest })
         }
         (_, Err(failure)) => Err(failure),
     }

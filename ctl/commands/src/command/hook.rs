@@ -12,7 +12,7 @@ use muster_view::hook::{HookList, HookTest};
 use super::Run;
 use crate::cli::hook::{AddHookArgs, HookVerb};
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, ObjectKind};
 use crate::local;
 use crate::run::{TIMEOUT, find_named};
 use crate::{console, time_format};
@@ -30,7 +30,7 @@ pub async fn hook(run: &mut Run, verb: HookVerb) -> Result<Exit, Failure> {
         }
         HookVerb::Show { name } => {
             let hooks = list(run).await?;
-            run.out.show(find_named("hook", &name, &hooks.hooks, |hook| &hook.name)?)?;
+            run.out.show(find_named(ObjectKind::Hook, &name, &hooks.hooks, |hook| &hook.name)?)?;
         }
         HookVerb::Remove { name } => {
             let request = pb::RemoveHookRequest { name: name.clone(), ..Default::default() };
@@ -87,13 +87,15 @@ fn read_ca_file(path: &Path) -> Result<String, Failure> {
 async fn test(run: &mut Run, name: String) -> Result<Exit, Failure> {
     let hooks = list(run).await?;
     // Release 0.2.0 reports an unknown hook here with this code, and codes are stable.
-    let hook =
-        find_named("hook", &name, &hooks.hooks, |hook| &hook.name).map_err(|failure| Failure::Remote {
+    let hook = find_named(ObjectKind::Hook, &name, &hooks.hooks, |hook| &hook.name).map_err(|failure| {
+        Failure::Remote {
             code: "MU1005".to_owned(),
             message: failure.to_string(),
             hint: failure.hint(),
             exit: failure.exit(),
-        })?;
+            reason: None,
+        }
+    })?;
     run.wait_at_most(TIMEOUT.saturating_add(Duration::from_millis(hook.delivery_timeout_ms)));
     let limit = time_format::limit(hook.delivery_timeout_ms);
     run.out.note(&format!("sending a test event to {} (time limit {limit})", hook.target));

@@ -11,7 +11,7 @@ use super::Run;
 use crate::cli::job::{JobLogsArgs, JobVerb};
 use crate::client::Client;
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, ObjectKind};
 use crate::run::TIMEOUT;
 use crate::time_format;
 use crate::wait::{self, Verdict};
@@ -75,12 +75,16 @@ pub async fn logs_request(
     };
     let selected = if run.is_some() { history.runs().next() } else { history.latest_run() };
     let selected = selected.ok_or_else(|| match run {
-        Some(id) => {
-            Failure::NoSuch { kind: "run", name: format!("{id} in the history of job {job}"), nearest: None }
-        }
-        None => {
-            Failure::NoSuch { kind: "run", name: format!("of job {job} that has started"), nearest: None }
-        }
+        Some(id) => Failure::NoSuch {
+            kind: ObjectKind::Run,
+            name: format!("{id} in the history of job {job}"),
+            nearest: None,
+        },
+        None => Failure::NoSuch {
+            kind: ObjectKind::Run,
+            name: format!("of job {job} that has started"),
+            nearest: None,
+        },
     })?;
     Ok(pb::LogsRequest {
         service: job.clone(),

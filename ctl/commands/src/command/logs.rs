@@ -11,7 +11,7 @@ use super::{Run, each_once};
 use crate::client::{Client, LogStream};
 use crate::context::nearest_name;
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, ObjectKind};
 use crate::output::Printer;
 use crate::wait::service::Instance;
 use crate::{clock, time_format};
@@ -167,7 +167,7 @@ pub(super) async fn check_task(run: &mut Run, instances: &[String], task: &str) 
         return Ok(());
     }
     let nearest = nearest_name(task, tasks.into_iter());
-    Err(Failure::NoSuch { kind: "task", name: task.to_owned(), nearest })
+    Err(Failure::NoSuch { kind: ObjectKind::Task, name: task.to_owned(), nearest })
 }
 
 /// Returns the next past line, with a timeout.

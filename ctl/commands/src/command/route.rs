@@ -12,7 +12,7 @@ use super::{Run, find_service};
 use crate::cli::route::RouteVerb;
 use crate::context::nearest_name;
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, ObjectKind};
 use crate::wait::{self, Verdict};
 use crate::{clock, time_format};
 
@@ -70,7 +70,7 @@ async fn list(
     let all =
         run.client.list_routes(pb::ListRoutesRequest { host: String::new(), ..request.clone() }).await?;
     let nearest = nearest_name(&request.host, all.routes.iter().map(|route| route.host.as_str()));
-    Err(Failure::NoSuch { kind: "route", name: request.host, nearest })
+    Err(Failure::NoSuch { kind: ObjectKind::Route, name: request.host, nearest })
 }
 
 fn certificate(list: &pb::ListRoutesReply) -> Option<&pb::RouteCertificate> {

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 use super::{Run, each_once, listed};
 use crate::cli::secret::SecretVerb;
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, ObjectKind};
 use crate::local;
 use crate::wait;
 use crate::wait::service::Running;
@@ -73,7 +73,9 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
         SecretVerb::Show { name } => {
             let all =
                 SecretList::from(run.client.list_secrets(pb::ListSecretsRequest { stale: run.stale }).await?);
-            run.out.show(crate::run::find_named("secret", &name, &all.secrets, |secret| &secret.name)?)?;
+            run.out.show(crate::run::find_named(ObjectKind::Secret, &name, &all.secrets, |secret| {
+                &secret.name
+            })?)?;
         }
         SecretVerb::Remove { names, force } => {
             let names = each_once(&names);

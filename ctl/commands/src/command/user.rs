@@ -16,7 +16,7 @@ pub(super) use self::endpoints::ContextEndpoints;
 use super::{Run, each_once};
 use crate::cli::user::{Role, UserVerb};
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, ObjectKind};
 use crate::output_path::OutputPath;
 use crate::run::find_named;
 use crate::time_format;
@@ -53,7 +53,7 @@ pub async fn user(run: &mut Run, verb: UserVerb) -> Result<Exit, Failure> {
         }
         UserVerb::Show { name } => {
             let users = list(run).await?.certificates;
-            run.out.show(find_named("user", &name, &users, |user| &user.name)?)?;
+            run.out.show(find_named(ObjectKind::User, &name, &users, |user| &user.name)?)?;
         }
         UserVerb::Set { name, role } => {
             let request =

@@ -13,7 +13,7 @@ use super::{Run, listed};
 use crate::cli::volume::{Target, VolumeVerb};
 use crate::context::nearest_name;
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, ObjectKind};
 use crate::render::volume::since;
 use crate::run::{find_node, find_service};
 use crate::wait::service::Running;
@@ -65,7 +65,7 @@ fn find<'a>(status: &'a pb::ClusterStatus, target: &Target) -> Result<&'a pb::Vo
         let name = target.to_string();
         let known = crate::complete::volume_names(status);
         let nearest = nearest_name(&name, known.iter().map(String::as_str));
-        Failure::NoSuch { kind: "volume", name, nearest }
+        Failure::NoSuch { kind: ObjectKind::Volume, name, nearest }
     })
 }
 
@@ -126,7 +126,7 @@ async fn confirm_loss(run: &mut Run, target: &Target, node: &str, accept_loss: b
     let copies = &find(&status, target)?.copies;
     let Some(copy) = copies.iter().find(|copy| copy.node == node) else {
         let name = format!("of the volumes of {service} on {node}");
-        return Err(Failure::NoSuch { kind: "copy", name, nearest: None });
+        return Err(Failure::NoSuch { kind: ObjectKind::Copy, name, nearest: None });
     };
     let subject = format!("the copy of the volumes of {service} on {node}");
     let loss = match copy.stale_since_ms {
@@ -192,7 +192,11 @@ async fn restore(run: &mut Run, target: &Target, detach: bool) -> Result<(), Fai
     }
     let set = find(&status, target)?;
     let Some(snapshot) = volume::snapshot_of(set, &target.volume) else {
-        return Err(Failure::NoSuch { kind: "snapshot", name: format!("of volume {target}"), nearest: None });
+        return Err(Failure::NoSuch {
+            kind: ObjectKind::Snapshot,
+            name: format!("of volume {target}"),
+            nearest: None,
+        });
     };
     let runs = set.in_use && find_service(&status, service).is_ok_and(|it| it.wanted > 0);
     run.confirm(format!(

@@ -78,6 +78,7 @@ fn busy() -> Failure {
         message: "the server is busy with the service files of other requests".to_owned(),
         hint: Some("retry when another request has finished".to_owned()),
         exit: Exit::TryAgain,
+        reason: None,
     }
 }
 
@@ -91,6 +92,7 @@ fn too_slow(limit: Duration) -> Failure {
                 .to_owned(),
         ),
         exit: Exit::BadFile,
+        reason: None,
     }
 }
 

@@ -24,9 +24,9 @@ const NOT_RUNNING: &str = "services may still be running, but nothing can fail o
                            --context NAME|FILE; if the agent does not start, see 'journalctl -u muster'";
 
 /// `tried` has each endpoint and the cause of its failure.
-pub(super) fn hint(tried: &[(String, String)]) -> &'static str {
+pub(super) fn hint(tried: &[(String, String)], is_denied: bool) -> &'static str {
     match tried {
-        [(socket, cause)] if socket.contains('/') && cause == "permission denied" => DENIED,
+        [(socket, _)] if is_denied && socket.contains('/') => DENIED,
         [(socket, _)] if socket == LOCAL_SOCKET && is_in_no_cluster(Path::new(AGENT_CONFIG)) => NO_CLUSTER,
         _ if tried.iter().any(|(endpoint, _)| uses_ssh(endpoint)) => OVER_SSH,
         _ => NOT_RUNNING,
@@ -54,11 +54,11 @@ mod tests {
 
     #[test]
     fn a_socket_that_cannot_be_opened_needs_sudo() {
-        let hint = |endpoint: &str, cause: &str| hint(&[(endpoint.to_owned(), cause.to_owned())]);
-        assert_eq!(hint(LOCAL_SOCKET, "permission denied"), DENIED);
-        assert_eq!(hint("n1:7420", "permission denied"), NOT_RUNNING);
-        assert_eq!(hint("/tmp/api.sock", "connection refused"), NOT_RUNNING);
-        assert_eq!(hint("ssh://h1", "ssh failed"), OVER_SSH);
+        let hint = |endpoint: &str, is_denied| hint(&[(endpoint.to_owned(), String::new())], is_denied);
+        assert_eq!(hint(LOCAL_SOCKET, true), DENIED);
+        assert_eq!(hint("n1:7420", true), NOT_RUNNING);
+        assert_eq!(hint("/tmp/api.sock", false), NOT_RUNNING);
+        assert_eq!(hint("ssh://h1", false), OVER_SSH);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_commands::client::Client;
 use muster_commands::command::{history, job};
-use muster_commands::failure::Failure;
+use muster_commands::failure::{Failure, ObjectKind};
 use muster_commands::render::change;
 use muster_core::spec::file::ServiceFile;
 use muster_core::state::features;
@@ -353,7 +353,7 @@ fn to_sample(earlier: &[pb::MeasuredUsage], latest: pb::MeasuredUsage) -> Sample
 
 /// Converts a spec to TOML. Fails if it has keys that this version would drop, because the text can be applied again.
 fn to_spec(name: &str, mut reply: pb::ListServicesReply) -> Result<Spec, Failure> {
-    let missing = || Failure::NoSuch { kind: "service", name: name.to_owned(), nearest: None };
+    let missing = || Failure::NoSuch { kind: ObjectKind::Service, name: name.to_owned(), nearest: None };
     let view = reply.services.pop().ok_or_else(missing)?;
     if view.feature_level > features::HIGHEST {
         return Err(Failure::Unreadable(format!(

@@ -137,7 +137,14 @@ fn failure(error: ApiError) -> ApiFailure {
         return login::invalid_code(&facts.hint);
     }
     let exit = Exit::from_agent(&facts.exit.to_string());
-    Failure::Remote { code: facts.code, message: error.to_string(), hint: Some(facts.hint), exit }.into()
+    Failure::Remote {
+        code: facts.code,
+        message: error.to_string(),
+        hint: Some(facts.hint),
+        exit,
+        reason: error.reason(),
+    }
+    .into()
 }
 
 async fn log_in(

@@ -34,6 +34,7 @@ pub async fn release_for_removal(run: &mut Run, node: &str, host_is_off: bool) -
                 "fence the node; or power off its host, and have an admin add --host-is-off".to_owned(),
             ),
             exit: Exit::Refused,
+            reason: None,
         });
     }
     run.confirm(format!(
@@ -48,11 +49,12 @@ pub async fn release_for_removal(run: &mut Run, node: &str, host_is_off: bool) -
     run.client.set_idempotency(key);
     match confirmed {
         Ok(_) => Ok(true),
-        Err(Failure::Remote { code, message, hint, exit: Exit::Denied }) => Err(Failure::Remote {
+        Err(Failure::Remote { code, message, hint, exit: Exit::Denied, reason }) => Err(Failure::Remote {
             code,
             message: format!("{message}, because {risk}"),
             hint,
             exit: Exit::Denied,
+            reason,
         }),
         Err(other) => Err(other),
     }

@@ -110,7 +110,7 @@ fn conclude(out: Printer, RequestedRun { job, id, message, run }: RequestedRun) 
 }
 
 fn unsuccessful(message: String, hint: Option<String>, code: u8) -> Failure {
-    Failure::Remote { code: "MU9008".to_owned(), message, hint, exit: Exit::OfCommand(code) }
+    Failure::Remote { code: "MU9008".to_owned(), message, hint, exit: Exit::OfCommand(code), reason: None }
 }
 
 /// Keeps `latest` up to date and reports its changes, until the run has finished.

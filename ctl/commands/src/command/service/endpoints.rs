@@ -7,7 +7,7 @@ use crate::cli::service::EndpointsArgs;
 use crate::command::{Run, each_once, listed};
 use crate::context::nearest_name;
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, ObjectKind};
 
 /// Prints the endpoints of the named services, or of all services that have named ports.
 pub async fn list(run: &mut Run, args: &EndpointsArgs) -> Result<Exit, Failure> {
@@ -49,7 +49,7 @@ fn select_port(list: &mut EndpointList, port: &str, names: &[String]) -> Result<
         let owners: Vec<String> = lacking.iter().map(|service| service.service.clone()).collect();
         let owners = if names.is_empty() { "any service".to_owned() } else { listed(&owners) };
         let nearest = nearest_name(port, lacking.iter().flat_map(|service| service.port_names()));
-        return Err(Failure::NoSuch { kind: "port", name: format!("{port} in {owners}"), nearest });
+        return Err(Failure::NoSuch { kind: ObjectKind::Port, name: format!("{port} in {owners}"), nearest });
     }
     list.services.retain(has_port);
     list.services.iter_mut().for_each(|service| service.retain_port(port));

@@ -163,6 +163,7 @@ pub async fn rollback(run: &mut Run, args: &WaitingArgs, to: Option<u64>) -> Res
             ),
             hint: Some(format!("'musterctl service history {service}' shows the changes in each revision")),
             exit: Exit::Refused,
+            reason: None,
         });
     }
     act(run, args, Act::RollbackTo(made), &format!("is rolled back to revision {made}")).await

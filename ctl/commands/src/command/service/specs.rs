@@ -10,7 +10,7 @@ use muster_view::usage::Usage;
 
 use crate::command::{Run, each_once, find_service, listed};
 use crate::exit::Exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, ObjectKind};
 use crate::render::Several;
 use crate::render::service::Exported;
 use crate::time_format;
@@ -19,7 +19,7 @@ use crate::time_format;
 pub async fn fetch(run: &mut Run, name: &str) -> Result<(pb::ServiceView, u64), Failure> {
     let (mut views, revision) = fetch_all(run, &[name.to_owned()]).await?;
     let view = views.pop().ok_or_else(|| Failure::NoSuch {
-        kind: "service",
+        kind: ObjectKind::Service,
         name: name.to_owned(),
         nearest: None,
     })?;
@@ -42,7 +42,7 @@ pub async fn fetch_all(run: &mut Run, names: &[String]) -> Result<(Vec<pb::Servi
             // The status is needed only to suggest a similar name.
             let status = run.status().await?;
             find_service(&status, name)?;
-            return Err(Failure::NoSuch { kind: "service", name: name.clone(), nearest: None });
+            return Err(Failure::NoSuch { kind: ObjectKind::Service, name: name.clone(), nearest: None });
         };
         views.push(view.clone());
     }

@@ -15,6 +15,7 @@ use muster_cluster::raft::ReadError;
 use muster_core::id::NodeId;
 use muster_core::state::State;
 use muster_proto::codec::agent_too_old;
+use muster_proto::error_reason::ErrorReason;
 use muster_proto::{outcome, v1};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
@@ -207,9 +208,9 @@ impl Operations {
     }
 }
 
-/// Replaces the error of a leader that lacks the method. Released agents mark that error only by its text.
+/// Replaces the error of a leader that lacks the method.
 fn explain_unknown_method(status: Status, leader: &str, version: &str) -> Status {
-    if !status.message().starts_with("there is no method ") {
+    if ErrorReason::of(&status) != Some(ErrorReason::UnknownMethod) {
         return status;
     }
     let mut status = agent_too_old(format!(
@@ -314,14 +315,13 @@ mod tests {
 
     #[test]
     fn a_leader_that_lacks_the_method_is_named_with_its_version() {
-        let explain =
-            |text: &str| explain_unknown_method(ApiError::Invalid(text.to_owned()).into(), "h1", "0.1.0");
-        let status = explain("there is no method /muster.v1.Cluster/Pause");
+        let explain = |error: ApiError| explain_unknown_method(error.into(), "h1", "0.1.0");
+        let status = explain(ApiError::UnknownMethod("/muster.v1.Cluster/Pause".into()));
         assert_eq!(
             status.message(),
             "the leader h1 runs version 0.1.0, which does not support this operation"
         );
         assert!(is_ours(&status) && !outcome::may_be_applied(&status));
-        assert_eq!(explain("the name is empty").message(), "the name is empty");
+        assert_eq!(explain(ApiError::Invalid("the name is empty".into())).message(), "the name is empty");
     }
 }

@@ -40,8 +40,11 @@ fn a_drain_waits_until_the_node_is_empty() {
 fn blocked_drain_times_out_and_names_the_blocked_instance() {
     let fake = Fake::start();
     fake.scene().step = Some(Box::new(|status| {
-        let blocked =
-            pb::BlockedInstance { instance: "orders-db/0".into(), reason: "n2 has no label disk".into() };
+        let blocked = pb::BlockedInstance {
+            instance: "orders-db/0".into(),
+            reason: "n2 has no label disk".into(),
+            ..Default::default()
+        };
         if let Some(drain) = &mut status.nodes[0].drain {
             drain.blocked = vec![blocked];
         }

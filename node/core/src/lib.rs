@@ -33,6 +33,7 @@ pub mod plan;
 pub mod probe;
 pub mod problem;
 pub mod promotion;
+pub mod reason;
 pub mod redact;
 pub mod refusal;
 pub mod repository;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use muster_config::Config;
-use muster_core::state::min_ready;
 use muster_proto::v1;
 use muster_proto::v1::cluster_client::ClusterClient;
 use muster_proto::v1::node_link_client::NodeLinkClient;
 use muster_tls::{Expected, ReloadableCredentials, SecureConnector};
+use muster_view::cause;
 use muster_view::state::AgentState;
 use tonic::transport::Channel;
 
@@ -211,7 +211,7 @@ async fn wait_empty(
             return Ok(());
         }
         let drain = node.drain.as_ref().ok_or("the drain was canceled by another client")?;
-        let is_needed = drain.blocked.iter().any(|blocked| min_ready::is_cause_of(&blocked.reason));
+        let is_needed = drain.blocked.iter().any(|blocked| cause::of_blocked(blocked).is_min_ready());
         if AgentState::from(&*node.agent) == AgentState::Down && !is_needed {
             let since = *missed_since.get_or_insert_with(clock::monotonic);
             if clock::monotonic() - since >= UNHEARD_AFTER {

@@ -320,7 +320,7 @@ fn of_node(status: &Status, node: &Node) -> Vec<Finding> {
     for blocked in node.drain.iter().flat_map(|drain| &drain.blocked) {
         let message = format!("the drain of {name} is blocked by {}: {}", blocked.instance, blocked.reason);
         let service = blocked.instance.split('/').next().unwrap_or_default();
-        let first = if muster_core::state::min_ready::is_cause_of(&blocked.reason) {
+        let first = if blocked.cause.is_min_ready() {
             format!(
                 "restore the other instances of {service}, override min_ready with 'musterctl drain {name} --force'"
             )

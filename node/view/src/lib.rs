@@ -16,6 +16,7 @@ pub mod autoscaling;
 pub mod backup;
 pub mod bearer;
 pub mod calls;
+pub mod cause;
 pub mod cert;
 pub mod change;
 pub mod data_backup;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_core::reason::Cause;
 use muster_proto::v1 as pb;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -163,6 +164,9 @@ pub struct Blocked {
     pub instance: String,
     /// The reason why it cannot be moved.
     pub reason: String,
+    /// The cause that `reason` describes.
+    #[serde(skip)]
+    pub cause: Cause,
 }
 
 impl From<pb::NodeStatus> for Node {
@@ -228,7 +232,11 @@ impl From<pb::NodeStatus> for Node {
 
 impl From<pb::DrainStatus> for Drain {
     fn from(wire: pb::DrainStatus) -> Self {
-        let blocked = |b: pb::BlockedInstance| Blocked { instance: b.instance, reason: b.reason };
+        let blocked = |b: pb::BlockedInstance| Blocked {
+            cause: crate::cause::of_blocked(&b),
+            instance: b.instance,
+            reason: b.reason,
+        };
         Self {
             since: time(wire.since_ms),
             deadline: wire.deadline_ms.and_then(time),

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use muster_core::problem::runbook::Runbook;
-use muster_core::scheduler::WAITING_FOR_HOSTS;
 use muster_proto::v1 as pb;
+use muster_view::cause::waits_for_hosts;
 use muster_view::outcome::Outcome;
 use muster_view::restore::RestoreStatus;
 use muster_view::state::{HasState, InstanceState, ReplicaState, ServiceState};
@@ -119,7 +119,7 @@ fn obstacle(service: &pb::ServiceStatus) -> Option<String> {
     let first = stalled.first()?;
     let is_up =
         |instance: &&pb::InstanceStatus| instance.state() == InstanceState::Running && !instance.settling;
-    (placed.iter().all(is_up) && !service.reason.starts_with(WAITING_FOR_HOSTS)).then(|| {
+    (placed.iter().all(is_up) && !waits_for_hosts(service)).then(|| {
         let cause = if first.message.is_empty() { &service.reason } else { &first.message };
         format!(
             "service {0} runs {1} of {2} instances, and {3} cannot start: {cause}; see 'musterctl service explain {0}'",

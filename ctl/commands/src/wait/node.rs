@@ -1,7 +1,8 @@
 //! Wait conditions for nodes and for the cluster.
 
-use muster_core::state::min_ready;
+use muster_core::reason::Cause;
 use muster_proto::v1 as pb;
+use muster_view::cause;
 use muster_view::state::{HasState, InstanceState, NodeState, ReplicationState, ServiceState};
 
 use super::Verdict;
@@ -55,7 +56,7 @@ pub fn is_stalled(status: &pb::ClusterStatus, name: &str) -> bool {
     let node = status.nodes.iter().find(|node| node.name == name);
     let is_stuck = |drain: &pb::DrainStatus| {
         u32::try_from(drain.blocked.len()).is_ok_and(|blocked| blocked >= drain.remaining)
-            && !drain.blocked.iter().any(|blocked| min_ready::is_temporary(&blocked.reason))
+            && !drain.blocked.iter().any(|blocked| cause::of_blocked(blocked) == Cause::MinReadyTemporary)
     };
     // The instance of a promotable service is listed as blocked until another one has taken over.
     let is_switching = status.services.iter().flat_map(|service| &service.replication).any(|replication| {
@@ -79,7 +80,7 @@ fn remaining_instances(status: &pb::ClusterStatus, node: &str, drain: &pb::Drain
         };
 
         left.push(match (blocked, run) {
-            (Some(blocked), _) if min_ready::is_cause_of(&blocked.reason) => {
+            (Some(blocked), _) if cause::of_blocked(blocked).is_min_ready() => {
                 format!("{}, which is blocked: {}; --force overrides min_ready", instance.id, blocked.reason)
             }
             (Some(blocked), _) => format!("{}, which is blocked: {}", instance.id, blocked.reason),
@@ -155,7 +156,11 @@ mod tests {
 
     #[test]
     fn drain_lists_remaining_and_blocked_instances() {
-        let blocked = vec![pb::BlockedInstance { instance: "web/1".into(), reason: "no room".into() }];
+        let blocked = vec![pb::BlockedInstance {
+            instance: "web/1".into(),
+            reason: "no room".into(),
+            ..Default::default()
+        }];
         let drain = pb::DrainStatus { remaining: 2, blocked, ..Default::default() };
         let Verdict::Waiting(left) = drained(&status(Some(drain)), "n1", true) else {
             panic!("it is not done")

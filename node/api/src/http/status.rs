@@ -146,7 +146,8 @@ mod tests {
     #[test]
     fn addresses_labels_and_messages_are_cleared() {
         let secret = || "token=secret".to_owned();
-        let blocked = vec![v1::BlockedInstance { instance: "db/0".into(), reason: secret() }];
+        let blocked =
+            vec![v1::BlockedInstance { instance: "db/0".into(), reason: secret(), ..Default::default() }];
         let drain = Some(v1::DrainStatus { blocked, ..Default::default() });
         let labels = [("zone".to_owned(), secret())].into();
         let node = v1::NodeStatus {
@@ -179,7 +180,11 @@ mod tests {
 
     /// A status with every optional object, and `time_ms` for every time.
     fn example(time_ms: u64) -> v1::ClusterStatus {
-        let blocked = vec![v1::BlockedInstance { instance: "db/0".into(), reason: "full".into() }];
+        let blocked = vec![v1::BlockedInstance {
+            instance: "db/0".into(),
+            reason: "full".into(),
+            ..Default::default()
+        }];
         let node = v1::NodeStatus {
             name: "n1".into(),
             labels: [("zone".to_owned(), "a".to_owned())].into(),

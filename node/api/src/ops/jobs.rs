@@ -9,6 +9,7 @@ use muster_base::blocking;
 use muster_core::calendar::UtcTime;
 use muster_core::command::{Command, Proposal};
 use muster_core::id::{NodeId, RequestId, Revision, ServiceName, SlotId};
+use muster_core::reason::Cause;
 use muster_core::refusal::Refusal;
 use muster_core::scheduler::{Item, ItemAction};
 use muster_core::spec::ServiceSpec;
@@ -142,6 +143,7 @@ pub(super) fn awaited_by_drain(state: &State, node: NodeId) -> impl Iterator<Ite
         to: None,
         action: ItemAction::Keep,
         reason: format!("run {} may finish; it is stopped at the drain's deadline, if one is set", run.id),
+        cause: Cause::Other,
         refusals: Vec::new(),
     })
 }

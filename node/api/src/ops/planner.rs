@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_core::id::{NodeId, ServiceName, SlotId};
 use muster_core::plan::Plan;
+use muster_core::reason::Reason;
 use muster_core::scheduler::{self, Budget, Item, ItemAction, NodeVerdict};
 use muster_core::state::State;
 use muster_core::time::Timestamp;
@@ -18,14 +19,14 @@ const NODES_NAMED: usize = 4;
 const MAX_REPEATED_BYTES: usize = 120;
 
 /// A one-line reason for each service that should run and has an unplaced instance.
-pub(super) fn unplaced(state: &State, now: Timestamp) -> BTreeMap<ServiceName, String> {
+pub(super) fn unplaced(state: &State, now: Timestamp) -> BTreeMap<ServiceName, Reason> {
     let nothing_planned = Plan { base: state.topology, actions: Vec::new() };
     let budget = Budget::untimed();
     let mut reasons = BTreeMap::new();
     for item in scheduler::items_of_plan(state, &nothing_planned, now, &budget) {
         if item.action == ItemAction::Unplaced {
-            let reason = with_nodes(&item.reason, &relevant(state, &item.service, item.refusals));
-            reasons.entry(item.service).or_insert(reason);
+            let text = with_nodes(&item.reason, &relevant(state, &item.service, item.refusals));
+            reasons.entry(item.service).or_insert(Reason { cause: item.cause, text: text.into() });
         }
     }
     reasons
@@ -186,6 +187,7 @@ mod tests {
             to: None,
             action,
             reason: String::new(),
+            cause: muster_core::reason::Cause::Other,
             refusals: Vec::new(),
         }
     }

@@ -12,8 +12,8 @@ use muster_core::problem::replication::Assessment;
 use muster_core::refusal::Refusal;
 use muster_core::scheduler::{self, Budget, Item, ItemAction};
 use muster_core::spec::ServiceSpec;
+use muster_core::state::State;
 use muster_core::state::node::Node;
-use muster_core::state::{State, min_ready};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_proto::v1::declared_service::What;
@@ -92,7 +92,7 @@ pub(super) fn drain(
     let node = convert::node(state, node)?;
     let mut items = scheduler::drain_preview(state, node.id, force, now, budget)?;
     let kept = || items.iter().filter(|item| item.action == ItemAction::Keep);
-    let needed = kept().filter(|item| min_ready::is_cause_of(&item.reason)).count();
+    let needed = kept().filter(|item| item.cause.is_min_ready()).count();
     let stuck = kept().count() - needed;
     let mut summary = format!("draining {}: {}", node.name, tally(&items, "nothing to move", budget));
     if stuck > 0 {

@@ -4,8 +4,9 @@ use muster_auth::api_error::ApiError;
 use muster_auth::note::CallSummary;
 use muster_core::command::Command;
 use muster_core::id::{Revision, ServiceName, VolumeName};
+use muster_core::reason::Cause;
 use muster_core::refusal::Refusal;
-use muster_core::scheduler::{Item, ItemAction, WAITING_FOR_HOSTS};
+use muster_core::scheduler::{Item, ItemAction};
 use muster_core::spec::ServiceSpec;
 use muster_core::state::{State, features};
 use muster_core::volume::{Import, OperatorCommand, Restore, VolumeCommand};
@@ -330,11 +331,12 @@ pub(super) fn explain_creation(state: &State, specs: &[ServiceSpec], items: &mut
     };
     for item in items {
         if item.action == ItemAction::Unplaced
-            && item.reason == WAITING_FOR_HOSTS
+            && item.cause == Cause::WaitingForHosts
             && gets_volumes(&item.service)
         {
             item.action = ItemAction::Start;
             item.reason = reason.to_owned();
+            item.cause = Cause::Other;
             item.refusals = Vec::new();
         }
     }

@@ -9,6 +9,7 @@ use super::run_work_queue;
 use super::work_queue::is_at_rest;
 use crate::id::{NodeId, SlotId};
 use crate::plan::{Action, ActionKind};
+use crate::reason::Reason;
 use crate::state::State;
 use crate::state::service::Service;
 use crate::state::slot::Placement;
@@ -24,7 +25,7 @@ pub struct BlockedStop {
     /// The purpose of the stop, such as a restart.
     pub purpose: String,
     /// The reason why it is refused.
-    pub reason: String,
+    pub reason: Reason,
 }
 
 /// Returns the first blocked stop of each service. Those of drains are left to [`drain_blocked`](super::drain_blocked).
@@ -67,7 +68,7 @@ fn limits_stops(service: &Service) -> bool {
     service.spec.min_ready.is_some() || service.spec.mode.is_promotable()
 }
 
-fn blocked_stop(context: &PlanContext<'_>, action: Action, reason: String) -> Option<BlockedStop> {
+fn blocked_stop(context: &PlanContext<'_>, action: Action, reason: Reason) -> Option<BlockedStop> {
     let ActionKind::Revoke { generation, .. } = action.kind else { return None };
     let node = context.slot(&action.slot)?.placement(generation)?.node;
     if context.is_draining(node) {
@@ -85,7 +86,7 @@ pub(super) fn blocks_drain(
     context: &PlanContext<'_>,
     slot: &SlotId,
     placement: &Placement,
-) -> Option<String> {
+) -> Option<Reason> {
     let why = context.state.min_ready_obstacle(slot, placement.generation, context.now)?;
 
     let is_movable = settled(context, slot).is_some_and(|current| current.generation == placement.generation);

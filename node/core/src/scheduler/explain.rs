@@ -16,6 +16,7 @@ use super::preempt::why_no_preemption;
 use super::refused::{Refused, ago, span};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::{ActionKind, Plan};
+use crate::reason::{Cause, Reason};
 use crate::refusal::Refusal;
 use crate::spec::{Enforcement, ServiceSpec};
 use crate::state::State;
@@ -24,8 +25,7 @@ use crate::state::slot::{InstanceState, Phase, Placement, Slot};
 use crate::time::Timestamp;
 use crate::volume::VolumeCopy;
 
-/// The prefix of the reason for an instance that is unplaced only until a host has pulled an image or sent its report.
-/// `musterctl` keeps waiting while it sees this.
+/// The text of [`Cause::WaitingForHosts`].
 pub const WAITING_FOR_HOSTS: &str = "waiting for a host to become ready";
 
 /// The explanation of one instance's placement.
@@ -38,6 +38,8 @@ pub struct Explanation {
     pub chosen: Option<NodeId>,
     /// Why the instance stays, moves or is unplaced.
     pub reason: String,
+    /// The cause that `reason` describes.
+    pub cause: Cause,
     /// All candidate nodes.
     pub candidates: Vec<Candidate>,
 }
@@ -89,6 +91,7 @@ pub fn explain_service(
             items.push(Item {
                 node: first.node.clone(),
                 to: first.to.clone(),
+                cause: first.cause,
                 refusals: budget.admit(&first.refusals),
                 ..Item::about(slot, first.action, first.reason.clone())
             });
@@ -118,6 +121,7 @@ fn line(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Item {
     Item {
         node: explanation.current.map(|node| context.name(node)),
         to: explanation.chosen.map(|node| context.name(node)),
+        cause: explanation.cause,
         refusals,
         ..Item::about(slot.clone(), action, explanation.reason)
     }
@@ -140,11 +144,12 @@ fn explain_with(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Explan
         }),
     };
 
-    let mut reason = match (planned, placement) {
-        (Some(action), _) => action.reason.clone(),
-        (None, Some(placement)) => why_kept(context, slot, placement),
+    let why = match (planned, placement) {
+        (Some(action), _) => action.reason.clone().into(),
+        (None, Some(placement)) => why_kept(context, slot, placement).into(),
         (None, None) => why_unplaced(context, slot),
     };
+    let mut reason = why.text.into_owned();
     if context.service(&slot.service).is_some_and(|service| is_weakly_enforced(&service.spec)) {
         reason.push_str(
             "; enforcement \"user\": a Muster process, not the kernel alone, stops it before the lease expires",
@@ -156,6 +161,7 @@ fn explain_with(context: &PlanContext<'_>, plan: &Plan, slot: &SlotId) -> Explan
         current: placement.map(|placement| placement.node),
         chosen: target.map(|target| target.node),
         reason,
+        cause: why.cause,
         candidates: candidates(context, slot),
     }
 }
@@ -276,42 +282,43 @@ pub fn why_not_replaced(state: &State, slot: &SlotId) -> String {
 }
 
 /// Why a slot without a placement has none.
-pub(super) fn why_unplaced(context: &PlanContext<'_>, slot: &SlotId) -> String {
+pub(super) fn why_unplaced(context: &PlanContext<'_>, slot: &SlotId) -> Reason {
     let state = &context.state;
     if !state.wants(slot) {
         let is_job = state.job(&slot.service).is_some();
         let why = if is_job { "the job has no run to start" } else { "it is not set to run" };
-        return why.to_owned();
+        return why.into();
     }
 
     if let Some(hold) = state.fencing.holds.get(slot) {
-        return state.describe_hold(hold);
+        return state.describe_hold(hold).into();
     }
     if state.is_held() {
-        return "waits for 'musterctl recover finish'".to_owned();
+        return "waits for 'musterctl recover finish'".into();
     }
     if let Some(service) = context.service(&slot.service)
         && service.is_held_for_release()
         && let Some(why) = service.describe_release_wait()
     {
-        return why;
+        return why.into();
     }
 
-    why_no_node(context, slot)
-}
-
-/// Why no node takes a slot that is wanted and not held.
-fn why_no_node(context: &PlanContext<'_>, slot: &SlotId) -> String {
-    let state = &context.state;
-    let candidates = candidates(context, slot);
-
     // Refusals that end by themselves.
+    let candidates = candidates(context, slot);
     let is_pending = |candidate: &Candidate| {
         !candidate.refusals.is_empty() && candidate.refusals.iter().all(Refused::is_pending)
     };
     if candidates.iter().any(is_pending) {
-        return WAITING_FOR_HOSTS.to_owned();
+        return Reason { cause: Cause::WaitingForHosts, text: WAITING_FOR_HOSTS.into() };
     }
+
+    why_no_node(context, slot, &candidates).into()
+}
+
+/// Why no node takes a slot that is wanted and not held.
+fn why_no_node(context: &PlanContext<'_>, slot: &SlotId, candidates: &[Candidate]) -> String {
+    let state = &context.state;
+
     let has_only_failed =
         |candidate: &Candidate| candidate.refusals.iter().all(|why| matches!(why, Refused::Failed { .. }));
     if let Some(entry) = context.slot(slot)
@@ -351,7 +358,7 @@ fn why_no_node(context: &PlanContext<'_>, slot: &SlotId) -> String {
 
 /// The instances that block a node's drain, with the reasons.
 #[must_use]
-pub fn drain_blocked(state: &State, node: NodeId, now: Timestamp) -> Vec<(SlotId, String)> {
+pub fn drain_blocked(state: &State, node: NodeId, now: Timestamp) -> Vec<(SlotId, Reason)> {
     let context = PlanContext::new(state, now);
     let mut blocked = Vec::new();
 
@@ -359,7 +366,8 @@ pub fn drain_blocked(state: &State, node: NodeId, now: Timestamp) -> Vec<(SlotId
         if placement.phase != Phase::Active {
             continue;
         }
-        let why = blocks_drain(&context, slot, placement).or_else(|| why_stuck(state, &context, slot, node));
+        let why = blocks_drain(&context, slot, placement)
+            .or_else(|| why_stuck(state, &context, slot, node).map(Reason::from));
         if let Some(why) = why {
             blocked.push((slot.clone(), why));
         }

@@ -8,6 +8,7 @@ use super::plan_context::{PlanContext, is_mass_failure};
 use super::score::Factor;
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::{Action, ActionKind, Plan};
+use crate::reason::Cause;
 use crate::spec::Mode;
 use crate::state::State;
 use crate::state::node::Node;
@@ -26,6 +27,8 @@ pub struct Item {
     pub to: Option<String>,
     pub action: ItemAction,
     pub reason: String,
+    /// The cause that keeps the instance unplaced, or on a node whose drain is previewed.
+    pub cause: Cause,
     /// The verdicts on all candidate nodes, where they help to explain the action.
     pub refusals: Vec<NodeVerdict>,
 }
@@ -40,6 +43,7 @@ impl Item {
             to: None,
             action,
             reason,
+            cause: Cause::Other,
             refusals: Vec::new(),
         }
     }
@@ -181,14 +185,15 @@ fn unplaced(context: &PlanContext<'_>, slot: SlotId, last: &mut Option<Item>, bu
         _ => {
             let reason = why_unplaced(context, &slot);
             Item {
+                cause: reason.cause,
                 refusals: verdicts(context, &slot),
-                ..Item::about(slot.clone(), ItemAction::Unplaced, reason)
+                ..Item::about(slot.clone(), ItemAction::Unplaced, reason.text.into_owned())
             }
         }
     };
 
     let refusals = budget.admit(&full.refusals);
-    let listed = Item { refusals, ..Item::about(slot, full.action, full.reason.clone()) };
+    let listed = Item { cause: full.cause, refusals, ..Item::about(slot, full.action, full.reason.clone()) };
     if is_alike {
         *last = Some(full);
     }

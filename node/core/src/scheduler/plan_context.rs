@@ -19,14 +19,15 @@ use super::work_queue::WorkQueue;
 use crate::command::Role;
 use crate::id::{Generation, NodeId, Revision, ServiceName, SlotId};
 use crate::plan::{Action, ActionKind, Plan};
+use crate::reason::Reason;
 use crate::spec::selector::Requirement;
 use crate::spec::{Mode, Preference, ServiceSpec};
+use crate::state::State;
 use crate::state::labels::suits;
 use crate::state::node::{Lost, LostCause, Node};
 use crate::state::service::Service;
 use crate::state::session::Session;
 use crate::state::slot::Slot;
-use crate::state::{State, min_ready};
 use crate::time::Timestamp;
 
 /// Node losses within this period count together for mass-failure protection; older ones no longer count.
@@ -66,7 +67,7 @@ pub(super) struct PlanContext<'a> {
     /// If set, capacity is reserved but no instance is preempted.
     pub(super) no_preemption: bool,
     /// If present, collects the steps that `min_ready` forbids, with the reasons.
-    pub(super) blocked: Option<Vec<(Action, String)>>,
+    pub(super) blocked: Option<Vec<(Action, Reason)>>,
 }
 
 impl<'a> PlanContext<'a> {
@@ -194,9 +195,9 @@ impl<'a> PlanContext<'a> {
         let services_before = self.state.services.clone();
         if let Err(why) = self.state.try_action(&action, &mut self.occupancy) {
             if let Some(blocked) = &mut self.blocked
-                && (min_ready::is_cause_of(&why) || self.state.need_against(&action).is_some())
+                && (why.cause.is_min_ready() || self.state.need_against(&action).is_some())
             {
-                blocked.push((action, why.into_owned()));
+                blocked.push((action, why));
             }
             return false;
         }

@@ -15,6 +15,7 @@ use super::placement_query::{PlacementQuery, Purpose};
 use super::plan_context::PlanContext;
 use super::refused::Refused;
 use crate::id::{Generation, NodeId, ServiceName, SlotId};
+use crate::reason::Reason;
 use crate::state::slot::{Phase, Placement, Slot};
 
 /// The candidates for preemption on each node: gathered once for all vacant slots of a pass.
@@ -178,7 +179,7 @@ fn min_ready_obstacle(
     node: NodeId,
     victim: &Victim,
     others: &[&Victim],
-) -> Option<String> {
+) -> Option<Reason> {
     let stops = |id: &SlotId, placement: &Placement| {
         placement.node == node && (*id == victim.slot || others.iter().any(|other| other.slot == *id))
     };

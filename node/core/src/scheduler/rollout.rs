@@ -50,7 +50,10 @@ fn roll_out_service(context: &mut PlanContext<'_>, service: &Service, slots: &[S
     {
         if let Some(blocked) = &mut context.blocked {
             let kind = ActionKind::Revoke { generation: placement.generation, target: None };
-            blocked.push((Action { slot: slot.clone(), kind, reason: RESTART_REASON.to_owned() }, reason));
+            blocked.push((
+                Action { slot: slot.clone(), kind, reason: RESTART_REASON.to_owned() },
+                reason.into(),
+            ));
         }
         return;
     }

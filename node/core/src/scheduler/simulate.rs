@@ -14,6 +14,7 @@ use super::{failed_probe, plan, rebalance};
 use crate::command::{Command, DrainOptions, NodeChange, Observation, Proposal, StopCause, Stopped};
 use crate::control_plane::has_quorum_after_election;
 use crate::id::{NodeId, RequestId, Revision, SlotId};
+use crate::reason::Cause;
 use crate::refusal::Refusal;
 use crate::spec::{Mode, OnQuorumLoss, ServiceSpec};
 use crate::state::State;
@@ -198,6 +199,7 @@ fn line_of_spec(state: &State, spec: &ServiceSpec) -> Item {
         to: None,
         action,
         reason: reason.to_owned(),
+        cause: Cause::Other,
         refusals: Vec::new(),
     }
 }
@@ -283,6 +285,7 @@ pub fn drain_preview(
         if item.action == ItemAction::Unplaced && item.node.is_some() {
             item.action = ItemAction::Stop;
             item.reason = format!("{} is being drained", state.name_of(node));
+            item.cause = Cause::Other;
         }
     }
 
@@ -293,7 +296,11 @@ pub fn drain_preview(
     for (slot, reason) in super::drain_blocked(&settled, node, now) {
         let item = match replicas::switchover(&after, &slot, node, now) {
             Some(switchover) => switchover,
-            None => Item { node: Some(state.name_of(node)), ..Item::about(slot, ItemAction::Keep, reason) },
+            None => Item {
+                node: Some(state.name_of(node)),
+                cause: reason.cause,
+                ..Item::about(slot, ItemAction::Keep, reason.text.into_owned())
+            },
         };
         items.push(item);
     }

@@ -12,26 +12,11 @@ use super::service::Service;
 use super::slot::{InstanceState, Phase, Placement};
 use super::{State, features};
 use crate::id::{Generation, NodeId, ServiceName, SlotId};
+use crate::reason::{Cause, Reason};
 use crate::time::Timestamp;
 
-/// The beginning of the reason for a refused stop.
-const PREFIX: &str = "min_ready is ";
-/// The end of that reason if enough other instances are starting.
-const TEMPORARY: &str = " (waiting for instances that have just started)";
 /// The number of instances that a reason names.
 const MAX_NAMED: usize = 3;
-
-/// Whether this is the reason for a stop that `min_ready` forbids.
-#[must_use]
-pub fn is_cause_of(reason: &str) -> bool {
-    reason.starts_with(PREFIX)
-}
-
-/// Whether this is the reason for a stop that `min_ready` forbids only until the starting instances are ready.
-#[must_use]
-pub fn is_temporary(reason: &str) -> bool {
-    reason.ends_with(TEMPORARY)
-}
 
 /// The contribution of an instance to `min_ready`, worst first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +34,7 @@ impl State {
         slot: &SlotId,
         generation: Generation,
         now: Timestamp,
-    ) -> Option<String> {
+    ) -> Option<Reason> {
         self.min_ready_obstacle_to(&slot.service, |id, p| id == slot && p.generation == generation, now)
     }
 
@@ -69,7 +54,7 @@ impl State {
         name: &ServiceName,
         stops: impl Fn(&SlotId, &Placement) -> bool,
         now: Timestamp,
-    ) -> Option<String> {
+    ) -> Option<Reason> {
         let service = self.services.get(name).filter(|service| service.wanted)?;
         let required = usize::try_from(service.spec.min_ready?).unwrap_or(usize::MAX);
         let mut ready = 0;
@@ -158,7 +143,7 @@ impl State {
     }
 }
 
-fn describe(required: usize, ready: usize, not_ready: &[&SlotId], is_temporary: bool) -> String {
+fn describe(required: usize, ready: usize, not_ready: &[&SlotId], is_temporary: bool) -> Reason {
     let unit = if ready == 1 { "instance" } else { "instances" };
     let named = not_ready.iter().take(MAX_NAMED).map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let others = match not_ready.len() {
@@ -167,6 +152,12 @@ fn describe(required: usize, ready: usize, not_ready: &[&SlotId], is_temporary: 
         2..=MAX_NAMED => format!(" because {named} are not ready"),
         all => format!(" because {named} and {} more are not ready", all - MAX_NAMED),
     };
-    let end = if is_temporary { TEMPORARY } else { "" };
-    format!("{PREFIX}{required}, and the stop would leave {ready} ready {unit}{others}{end}")
+
+    let (cause, end) = if is_temporary {
+        (Cause::MinReadyTemporary, " (waiting for instances that have just started)")
+    } else {
+        (Cause::MinReady, "")
+    };
+    let text = format!("min_ready is {required}, and the stop would leave {ready} ready {unit}{others}{end}");
+    Reason { cause, text: text.into() }
 }

@@ -9,11 +9,11 @@ use muster_core::command::{Command, DrainOptions, NodeChange, Observation};
 use muster_core::event::EventKind;
 use muster_core::id::{NodeId, SlotId};
 use muster_core::plan::ActionKind;
+use muster_core::reason::{Cause, Reason};
 use muster_core::refusal::Refusal;
 use muster_core::scheduler::{self, Budget, ItemAction};
 use muster_core::spec::{Mode, ServiceSpec};
 use muster_core::state::failover::DrillCommand;
-use muster_core::state::min_ready;
 use muster_core::state::slot::InstanceState;
 
 use super::late::current;
@@ -82,12 +82,16 @@ fn the_second_drain_waits_until_the_first_instance_is_ready_again() {
     world.must(drain(second, Some(Duration::ZERO), false));
     world.come_to_rest();
     let why = "min_ready is 2, and the stop would leave 1 ready instance because db/0 is not ready";
-    assert_eq!(scheduler::drain_blocked(&world.state, second, world.now), [(slot("db", 1), why.to_owned())]);
+    let why = Reason { cause: Cause::MinReady, text: why.into() };
+    assert_eq!(scheduler::drain_blocked(&world.state, second, world.now), [(slot("db", 1), why)]);
 
     world.must(Command::ChangeNode { node: first, change: NodeChange::Undrain });
     world.come_to_rest();
     assert_eq!(healthy(&world, "db"), 3);
-    assert!(min_ready::is_temporary(&scheduler::drain_blocked(&world.state, second, world.now)[0].1));
+    assert_eq!(
+        scheduler::drain_blocked(&world.state, second, world.now)[0].1.cause,
+        Cause::MinReadyTemporary
+    );
     assert_eq!(scheduler::next_wakeup(&world.state, world.now), Some(world.now.plus(MIN_HEALTHY)));
     world.wait(MIN_HEALTHY);
     world.come_to_rest();
@@ -156,7 +160,7 @@ fn a_pinned_restart_without_a_healthy_member_reports_why_it_waits() {
     world.must(Command::RestartService { service: name("db") });
     world.schedule();
     let stops = scheduler::blocked_stops(&world.state, world.now);
-    assert!(stops[0].reason.contains("would leave 0 ready instances"), "{stops:?}");
+    assert!(stops[0].reason.text.contains("would leave 0 ready instances"), "{stops:?}");
 }
 
 #[test]
@@ -220,7 +224,7 @@ fn an_update_waits_for_a_host_without_an_agent_and_reports_it() {
     let stops = scheduler::blocked_stops(&world.state, world.now);
     let [stop] = stops.as_slice() else { panic!("{stops:?}") };
     assert_eq!((&stop.slot, stop.purpose.as_str()), (&slot("db", 0), "rolling update"));
-    assert!(stop.reason.ends_with("db/2 is not ready"), "{stop:?}");
+    assert!(stop.reason.text.ends_with("db/2 is not ready"), "{stop:?}");
 
     world.put(ServiceSpec { min_ready: Some(1), ..pinned() }).reply.unwrap();
     world.schedule();

@@ -248,7 +248,7 @@ fn a_drain_switches_over_first_and_spares_the_last_standby() {
     drain(&mut world, 2);
     assert_eq!(settle(&mut world), (vec![], vec![]));
     let blocked = scheduler::drain_blocked(&world.state, node(&world, 2), world.now);
-    assert!(blocked[0].1.contains("commits would wait"), "{blocked:?}");
+    assert!(blocked[0].1.text.contains("commits would wait"), "{blocked:?}");
 
     world.must(Command::ChangeNode { node: node(&world, 0), change: NodeChange::Undrain });
     assert_eq!(settle(&mut world), (vec![], vec![2]));

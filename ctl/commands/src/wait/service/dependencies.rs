@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use muster_core::scheduler::WAITING_FOR_HOSTS;
 use muster_proto::v1 as pb;
+use muster_view::cause::waits_for_hosts;
 use muster_view::state::{HasState, ServiceState};
 
 use crate::run::find_service;
@@ -30,10 +30,7 @@ fn is_stuck<'a>(
     awaited: &[String],
     path: &mut BTreeSet<&'a str>,
 ) -> bool {
-    if service.state() != ServiceState::Unplaced
-        || service.reason.is_empty()
-        || service.reason.starts_with(WAITING_FOR_HOSTS)
-    {
+    if service.state() != ServiceState::Unplaced || service.reason.is_empty() || waits_for_hosts(service) {
         return false;
     }
     if service.waits_for.is_empty() || !path.insert(&service.name) {

@@ -1,5 +1,3 @@
-use muster_core::scheduler::WAITING_FOR_HOSTS;
-
 use super::*;
 
 fn instance(id: &str, node: &str, state: &str, generation: u64) -> pb::InstanceStatus {
@@ -152,7 +150,8 @@ fn wait_for_an_unplaceable_service_fails_after_a_grace_period() {
 fn a_service_is_waited_for_while_its_image_is_pulled() {
     let mut running = Running::new(vec!["web".to_owned()]);
     let mut pulling = status("unplaced", 1, 0, Vec::new());
-    pulling.services[0].reason = format!("{WAITING_FOR_HOSTS}: n1 fetches the image app:1, 40% so far");
+    pulling.services[0].reason = "n1 fetches the image app:1, 40% so far".to_owned();
+    pulling.services[0].waits_for_hosts = Some(true);
     let now = Instant::now();
     for at in [now, now + 10 * UNPLACED_FOR] {
         assert!(matches!(running.evaluate(&pulling, at), Verdict::Waiting(_)));

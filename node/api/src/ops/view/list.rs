@@ -5,6 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use muster_core::id::ServiceName;
+use muster_core::reason::Cause;
 use muster_core::scheduler::WAITING_FOR_HOSTS;
 use muster_core::state::State;
 use muster_core::state::image::is_pulling;
@@ -76,7 +77,9 @@ impl View<'_> {
                 let reasons = planner::unplaced(self.state, self.live_status.now);
                 for service in services.iter_mut().filter(|s| lacks(s)) {
                     let reason = reasons.iter().find(|(name, _)| name.as_str() == service.name);
-                    service.reason = reason.map(|(_, reason)| reason.clone()).unwrap_or_default();
+                    service.reason = reason.map(|(_, reason)| reason.to_string()).unwrap_or_default();
+                    service.waits_for_hosts =
+                        Some(reason.is_some_and(|(_, reason)| reason.cause == Cause::WaitingForHosts));
                 }
             }
             // None, or too many.
@@ -85,6 +88,7 @@ impl View<'_> {
                     let see = format!("see 'musterctl service explain {}'", service.name);
                     let is_pending = self.is_being_pulled(&service.name);
                     service.reason = if is_pending { format!("{WAITING_FOR_HOSTS}: {see}") } else { see };
+                    service.waits_for_hosts = Some(is_pending);
                 }
             }
         }

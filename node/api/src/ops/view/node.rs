@@ -124,9 +124,8 @@ impl View<'_> {
     fn drain(&self, node: &Node) -> Option<v1::DrainStatus> {
         let drain = node.drain?;
         let blocked = scheduler::drain_blocked(self.state, node.id, self.live_status.now);
-        let blocked = blocked
-            .into_iter()
-            .map(|(slot, reason)| v1::BlockedInstance { instance: slot.to_string(), reason });
+        let blocked =
+            blocked.into_iter().map(|(slot, reason)| muster_view::cause::blocked_instance(&slot, reason));
         Some(v1::DrainStatus {
             since_ms: drain.since.0,
             deadline_ms: drain.options.deadline.map(|after| drain.since.plus(after).0),

@@ -3,9 +3,9 @@
 use muster_core::id::NodeId;
 use muster_core::problem::local_data::LocalData;
 use muster_core::problem::{HostReport, Problem, kind};
+use muster_core::reason::Cause;
 use muster_core::scheduler;
 use muster_core::spec::HostPath;
-use muster_core::state::min_ready;
 use muster_core::state::node::Node;
 use muster_proto::v1;
 
@@ -95,7 +95,7 @@ impl View<'_> {
             let message = format!("{slot} on {node} cannot be stopped ({}): {}", stop.purpose, stop.reason);
             v1::Problem {
                 service: slot.service.to_string(),
-                advisory: min_ready::is_temporary(&stop.reason),
+                advisory: stop.reason.cause == Cause::MinReadyTemporary,
                 ..cluster_problem(kind::STOP_BLOCKED, message)
             }
         })

@@ -23,7 +23,27 @@ use super::{View, count, endpoints};
 
 /// A program that cannot run, or that daemonises, has usually exited by this time.
 const SETTLED_AFTER: Duration = Duration::from_secs(2);
-const HOST_SILENT: &str = "its host is not responding";
+
+/// Why an instance is not known to run, although the state says that it does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outage {
+    HostSilent,
+    Suspended,
+    Stopped,
+    Undetermined,
+}
+
+impl Outage {
+    fn describe(self) -> String {
+        let text = match self {
+            Self::HostSilent => "its host is not responding",
+            Self::Suspended => "suspended: no quorum",
+            Self::Stopped => "stopped: no quorum",
+            Self::Undetermined => "state unknown: no quorum",
+        };
+        text.to_owned()
+    }
+}
 
 impl View<'_> {
     /// The status of one service, without the reason why it is unplaced.
@@ -88,6 +108,7 @@ impl View<'_> {
             generated_for: generated_for.map(ToString::to_string).unwrap_or_default(),
             release: None,
             waits_for: waits_for.map(ToString::to_string).collect(),
+            waits_for_hosts: Some(false),
         };
         if let Some(job) = &service.job {
             self.consider_job(service, job, &mut status);
@@ -158,18 +179,18 @@ impl View<'_> {
     }
 
     /// Why an instance is not known to run although the state says that it does, because the change cannot be written to the log.
-    fn is_over(&self, service: &Service, placement: &Placement) -> Option<&'static str> {
+    fn is_over(&self, service: &Service, placement: &Placement) -> Option<Outage> {
         let node = placement.node;
         let answers = !self.state.membership.contains(node) || self.live_status.voters_alive.contains(&node);
         if !self.lacks_quorum {
-            return self.outlasts_lease(node).then_some(HOST_SILENT);
+            return self.outlasts_lease(node).then_some(Outage::HostSilent);
         }
         match (self.bound_task(&service.spec, node), &service.spec.on_quorum_loss) {
             (BoundTask::Running, _) => None,
-            (_, OnQuorumLoss::Continue) => (!answers).then_some(HOST_SILENT),
-            (BoundTask::Suspended, OnQuorumLoss::Stop) => Some("suspended: no quorum"),
-            (BoundTask::Stopped, OnQuorumLoss::Stop) => Some("stopped: no quorum"),
-            (BoundTask::Undetermined, OnQuorumLoss::Stop) => Some("state unknown: no quorum"),
+            (_, OnQuorumLoss::Continue) => (!answers).then_some(Outage::HostSilent),
+            (BoundTask::Suspended, OnQuorumLoss::Stop) => Some(Outage::Suspended),
+            (BoundTask::Stopped, OnQuorumLoss::Stop) => Some(Outage::Stopped),
+            (BoundTask::Undetermined, OnQuorumLoss::Stop) => Some(Outage::Undetermined),
         }
     }
 
@@ -264,7 +285,7 @@ impl View<'_> {
                 _ => leaving_since(service, p).unwrap_or(p.observed.since).0,
             },
             restarts: p.observed.restarts,
-            message: is_over(p).map_or_else(|| message(service, p), str::to_owned),
+            message: is_over(p).map_or_else(|| message(service, p), Outage::describe),
             reason: p.reason.clone(),
             superseded: newest != Some(p.generation),
             outdated: service.is_outdated(p),
@@ -310,10 +331,10 @@ impl View<'_> {
         }
         let mut placements = slots.iter().filter_map(|(_, slot)| slot.current());
         if let Some((node, why)) = placements.find_map(|p| Some((p.node, self.is_over(service, p)?))) {
-            return if why == HOST_SILENT {
+            return if why == Outage::HostSilent {
                 format!("{} is not responding", self.state.name_of(node))
             } else {
-                why.to_owned()
+                why.describe()
             };
         }
         let left = slots.iter().any(|(_, slot)| !slot.placements.is_empty());

@@ -2,6 +2,7 @@
 
 use crate::id::{NodeId, SlotId};
 use crate::problem::volume::LossEffect;
+use crate::reason::Cause;
 use crate::scheduler::item::{Item, ItemAction};
 use crate::state::State;
 
@@ -42,6 +43,7 @@ pub(super) fn add_effects(state: &State, lost: &[NodeId], items: &mut Vec<Item>)
             to: None,
             action,
             reason,
+            cause: Cause::Other,
             refusals: Vec::new(),
         });
     }

@@ -317,7 +317,7 @@ impl State {
         }
 
         self.revoke(slot, generation, Some(target), "a drill killed it", events)
-            .map_err(|why| Refusal::Drill(why.into_owned()))?;
+            .map_err(|why| Refusal::Drill(why.to_string()))?;
         let outage = Outage { cause: FailoverCause::Drill, drill: Some(self.revision), last_heartbeat: None };
         self.open_failover(slot, from, outage);
 

@@ -5,13 +5,13 @@ mod ports;
 mod reports;
 mod task_updates;
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use super::{Applied, Effect};
 use crate::event::{Event, EventKind};
 use crate::id::{Generation, NodeId, Revision, ServiceName, SlotId};
 use crate::plan::{Action, ActionKind, Plan, Target};
+use crate::reason::Reason;
 use crate::refusal::Refusal;
 use crate::scheduler::{Fit, Occupancy};
 use crate::spec::{Fence, Mode, ServiceSpec};
@@ -19,8 +19,8 @@ use crate::state::session::{Contact, Session};
 use crate::state::slot::{InstanceState, Observed, Phase, Placement, Slot};
 use crate::state::{State, features};
 
-/// The result of validating a plan step. The error is the human-readable reason for the rejection.
-type StepResult = Result<(), Cow<'static, str>>;
+/// The result of validating a plan step.
+type StepResult = Result<(), Reason>;
 
 impl State {
     pub(super) fn apply_plan(&mut self, plan: &Plan, events: &mut Vec<Event>) -> Applied {
@@ -344,7 +344,7 @@ impl State {
     ) -> StepResult {
         let placement = self.held(slot, generation)?;
         if let Some(why) = self.min_ready_obstacle(slot, generation, self.now) {
-            return Err(why.into());
+            return Err(why);
         }
 
         let node = placement.node;
@@ -397,7 +397,7 @@ impl State {
         // Checked for all replacements at once, so that a refused step changes nothing.
         let stops = |id: &SlotId, placement: &Placement| id == slot && placement.generation != generation;
         if let Some(why) = self.min_ready_obstacle_to(&slot.service, stops, self.now) {
-            return Err(why.into());
+            return Err(why);
         }
 
         let placements = self.slots.get(slot).map_or(&[][..], |entry| &entry.placements);

@@ -190,7 +190,10 @@ fn plan_instance(state: &State, slot: &SlotId, now: Timestamp) -> Result<DrillPl
     }
     require_no_run(state, slot)?;
     require_healthy(slot, placement)?;
-    state.min_ready_obstacle(slot, placement.generation, now).map_or(Ok(()), Err)?;
+    if let Some(why) = state.min_ready_obstacle(slot, placement.generation, now) {
+        return Err(why.to_string());
+    }
+
     let to = scheduler::best_elsewhere(state, slot, now).filter(|to| *to != placement.node);
     let to = to.ok_or_else(|| no_target(slot, &from))?;
     let affected =

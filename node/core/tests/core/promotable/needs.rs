@@ -53,7 +53,7 @@ fn a_restart_waits_for_a_drained_standby_and_says_why() {
     restart(&mut world);
     assert_eq!(pass(&mut world, 10), [0_u64; 0]);
     let blocked = scheduler::blocked_stops(&world.state, world.now);
-    assert!(blocked[0].reason.contains("'musterctl undrain "), "{blocked:?}");
+    assert!(blocked[0].reason.text.contains("'musterctl undrain "), "{blocked:?}");
 
     change(&mut world, 2, NodeChange::Undrain);
     assert_eq!(pass(&mut world, 5), [1, 0]);
@@ -92,7 +92,7 @@ fn the_primary_is_not_updated_before_the_only_standby_that_a_drain_has_to_keep()
     restart(&mut world);
     assert_eq!(pass(&mut world, 10), [0_u64; 0]);
     let [blocked] = &scheduler::blocked_stops(&world.state, world.now)[..] else { panic!("no reason") };
-    assert!(blocked.reason.starts_with("db/1 must be restarted first"), "{blocked:?}");
+    assert!(blocked.reason.text.starts_with("db/1 must be restarted first"), "{blocked:?}");
 }
 
 #[test]

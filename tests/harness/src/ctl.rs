@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use muster_commands::failure::{ALREADY_APPLIED, MAY_BE_APPLIED, STILL_IN_PROGRESS};
 use muster_test_support::PATIENCE;
 
 use super::tool::Finished;
@@ -13,7 +14,7 @@ use super::{HarnessError, wait};
 /// The exit status of a command that has used up its own time limit. Repeating it would extend that limit.
 const TIMED_OUT: i32 = 124;
 /// With these phrases, `musterctl` reports that a failed command has or may have changed something.
-const AFTER_WRITE: [&str; 3] = ["may have been applied", "had already applied", "the operation continues"];
+const AFTER_WRITE: [&str; 3] = [MAY_BE_APPLIED, ALREADY_APPLIED, STILL_IN_PROGRESS];
 /// These commands exit with the status of another program, so their status does not prove that nothing has run.
 const FOREIGN_STATUS: [&str; 2] = [" service exec ", " job run "];
 
@@ -141,16 +142,10 @@ mod tests {
 
     #[test]
     fn a_command_that_may_have_had_an_effect_is_not_repeated() {
-        let unknown = "no quorum; the change may have\n  been applied, or may still be applied";
-        assert!(first_attempt(&["drain"], 106, unknown).succeeds().is_err());
-        assert!(first_attempt(&["drain"], 106, unknown).eventually_prints(&[]).is_err());
+        let unknown = format!("no quorum; {}", MAY_BE_APPLIED.replacen(' ', "\n  ", 1));
+        assert!(first_attempt(&["drain"], 106, &unknown).succeeds().is_err());
+        assert!(first_attempt(&["drain"], 106, &unknown).eventually_prints(&[]).is_err());
         assert!(first_attempt(&["service", "exec", "db"], 75, "").succeeds().is_err());
-    }
-
-    #[test]
-    fn musterctl_still_uses_the_phrases_for_applied_writes() {
-        let source = include_str!("../../../ctl/commands/src/failure.rs");
-        assert!(AFTER_WRITE.iter().all(|phrase| source.contains(phrase)));
     }
 
     #[test]

@@ -31,8 +31,13 @@ pub(super) async fn local_agent(config: &Config) -> Result<Channel, CommandError
 /// Waits until this host's node is alive in the cluster.
 ///
 /// # Errors
-/// On timeout, with the condition that was not met.
-pub(super) async fn wait_alive(config: &Config, name: &str, limit: Duration) -> Result<(), CommandError> {
+/// On timeout, with the condition that was not met, and a `journalctl` command with `journal_options`.
+pub(super) async fn wait_alive(
+    config: &Config,
+    name: &str,
+    limit: Duration,
+    journal_options: &str,
+) -> Result<(), CommandError> {
     let until = clock::monotonic() + limit;
     loop {
         let missing = match state_of(config, name).await {
@@ -43,7 +48,7 @@ pub(super) async fn wait_alive(config: &Config, name: &str, limit: Duration) -> 
         };
         if clock::monotonic() > until {
             return Err(CommandError::TimedOut(format!(
-                "{missing}; check the logs: journalctl -u muster -u muster-guard"
+                "{missing}; check the logs: journalctl {journal_options}"
             )));
         }
         tokio::time::sleep(LOOK_EVERY).await;

@@ -81,18 +81,13 @@ pub(super) async fn start(config: &Config) -> Result<(), CommandError> {
     let name = config.node_name().map_err(NodeError::from)?.to_string();
     let Some(witness) = Witness::of_config(config) else {
         enable(&UNITS)?;
-        super::local::wait_alive(config, &name, START_TIMEOUT).await?;
+        super::local::wait_alive(config, &name, START_TIMEOUT, JOURNAL_OPTIONS).await?;
         super::print_line(&format!("node {name} is up; check it with: musterctl status"));
         return Ok(());
     };
     witness.reset_owner()?;
     enable(&[&witness.unit()])?;
-    super::local::wait_alive(config, &name, START_TIMEOUT).await.map_err(|error| match error {
-        CommandError::TimedOut(text) => {
-            CommandError::TimedOut(text.replace(JOURNAL_OPTIONS, &witness.journal_options()))
-        }
-        other => other,
-    })?;
+    super::local::wait_alive(config, &name, START_TIMEOUT, &witness.journal_options()).await?;
     super::print_line(&format!(
         "witness {name} is up as {}; check it with: musterctl --endpoint unix:{} status",
         witness.unit(),

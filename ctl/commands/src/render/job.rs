@@ -25,8 +25,12 @@ fn next_tick(job: &JobStatus, screen: &Screen) -> Cell {
 
 /// The time of the next run, as `in 5 min` or `overdue by 17 s`.
 fn due(at_ms: u64, screen: &Screen) -> String {
-    let relative = time_format::relative(at_ms, screen.now_ms);
-    relative.strip_suffix(" ago").map_or_else(|| relative.clone(), |late| format!("overdue by {late}"))
+    let late_ms = screen.now_ms.saturating_sub(at_ms);
+    if late_ms >= 1000 {
+        format!("overdue by {}", time_format::span(late_ms))
+    } else {
+        time_format::relative(at_ms, screen.now_ms)
+    }
 }
 
 fn last_result(run: &JobRun, screen: &Screen) -> Cell {

@@ -28,23 +28,23 @@ fn place(service: &Service, screen: &Screen) -> String {
     let nodes: BTreeSet<&str> = current.filter_map(|i| i.node.as_deref()).collect();
     let nodes: Vec<&str> = nodes.into_iter().collect();
     let primary = service.replication.as_ref().and_then(|replication| replication.primary.as_deref());
-    let nodes = match nodes.as_slice() {
-        all if primary.is_some() => roles(service, primary.unwrap_or_default(), all),
+    let (preposition, nodes) = match nodes.as_slice() {
+        all if primary.is_some() => ("", roles(service, primary.unwrap_or_default(), all)),
         [] if service.state == ServiceState::Idle => {
-            service.job.as_ref().map(|status| job::outlook(status, screen)).unwrap_or_default()
+            ("", service.job.as_ref().map(|status| job::outlook(status, screen)).unwrap_or_default())
         }
-        [] => String::new(),
+        [] => ("", String::new()),
         [first, second, _, _, rest @ ..] if !rest.is_empty() => {
-            format!("on {first}, {second} and {} more", rest.len() + 2)
+            ("on ", format!("{first}, {second} and {} more", rest.len() + 2))
         }
-        few => format!("on {}", few.join(", ")),
+        few => ("on ", few.join(", ")),
     };
 
     // A running service has a reason only without a quorum.
     let lacks_quorum =
         service.state == ServiceState::Running && service.reason.is_some() && service.job.is_none();
     if service.is_in_desired_state() && !lacks_quorum {
-        return nodes;
+        return format!("{preposition}{nodes}");
     }
 
     let why = service
@@ -53,9 +53,9 @@ fn place(service: &Service, screen: &Screen) -> String {
         .or_else(|| service.instances.iter().find_map(|i| i.message.clone()));
     match why {
         // The reason may concern another host than those listed, so it comes first and stands apart.
-        Some(why) if !nodes.is_empty() => format!("{why} (placed: {})", nodes.trim_start_matches("on ")),
+        Some(why) if !nodes.is_empty() => format!("{why} (placed: {nodes})"),
         Some(why) => why,
-        None => nodes,
+        None => format!("{preposition}{nodes}"),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests of how the guard's reports are interpreted, and of the resulting task status.
 
 use super::*;
+use crate::agent::instance::wanted::PriorStatus;
 
 #[test]
 fn guard_reports_are_matched_to_tasks_without_duplicates() {
@@ -15,7 +16,8 @@ fn guard_reports_are_matched_to_tasks_without_duplicates() {
 
     let stops = TaskReport { state: guard::TaskState::Stopping { pid: 9 }, ..running() };
     let reports = [stops, TaskReport { task: life.spec.tasks[1].name.clone(), ..running() }];
-    let life = Life::adopted(&reports, PLACED_AT, life.spec, (0, true), Instant::now());
+    let prior = PriorStatus { restarts: 0, was_running: true };
+    let life = Life::adopted(&reports, PLACED_AT, life.spec, prior, Instant::now());
     assert_eq!(life.cycle.tasks()[1], TaskState::Running { healthy: Some(true) });
 }
 

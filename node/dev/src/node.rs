@@ -14,6 +14,7 @@ use super::{DevError, earlier, paths, private_root};
 use muster_base::clock;
 use muster_config::Config;
 use muster_config::ingress::IngressSection;
+use muster_guard::process_stat::ProcessStat;
 
 /// How long a process may take to stop gracefully.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -310,6 +311,5 @@ pub(super) fn end(pid: Pid, signal: Signal) {
 /// Whether a process still runs; a zombie does not.
 pub(super) fn is_alive(pid: Pid) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let state = stat.rsplit(')').next().and_then(|rest| rest.trim_start().chars().next());
-    state.is_some_and(|s| s != 'Z' && s != 'X')
+    ProcessStat::parse(&stat).is_some_and(|stat| stat.is_zombie() == Some(false))
 }

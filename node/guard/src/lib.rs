@@ -98,6 +98,7 @@ mod prerequisites;
 pub mod priority;
 mod probe_paths;
 mod process;
+pub mod process_stat;
 pub mod protocol;
 mod reaping;
 mod report;

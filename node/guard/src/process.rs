@@ -9,6 +9,7 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use crate::kernel;
+use crate::process_stat::ProcessStat;
 use crate::retry::until_known;
 
 /// How long to wait for a killed process to exit before reporting the delay, in milliseconds.
@@ -46,13 +47,13 @@ impl Process {
     }
 
     fn parse(pid: Pid, stat: &str) -> Option<Self> {
-        // The name may contain anything, but the last parenthesis ends it.
-        let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
-        let state = fields.next()?;
-        let parent = fields.next()?.parse().ok()?;
-        // State is field 3 of proc(5), the parent field 4, the start time field 22.
-        let started_ticks = fields.nth(22 - 5)?.parse().ok()?;
-        Some(Self { pid: pid.as_raw(), started_ticks, zombie: matches!(state, "Z" | "X"), parent })
+        let stat = ProcessStat::parse(stat)?;
+        Some(Self {
+            pid: pid.as_raw(),
+            started_ticks: stat.started_ticks()?,
+            zombie: stat.is_zombie()?,
+            parent: stat.parent()?,
+        })
     }
 
     /// Returns all processes that are visible in `/proc`.

@@ -3,9 +3,7 @@
 
 use std::ptr;
 
-/// Indices of fields 48 and 51 of `/proc/PID/stat`, counted from field 3, the first one after the name.
-const ARGUMENTS_BEGIN: usize = 48 - 3;
-const ENVIRONMENT_END: usize = 51 - 3;
+use crate::process_stat::ProcessStat;
 
 /// Sets this process's command line to `muster: WORDS`. The process must not read its arguments or environment afterwards, because
 /// a long title overwrites both.
@@ -28,9 +26,7 @@ pub(crate) fn show(words: &str) {
 /// Returns the start and end addresses of the arguments and of the environment, or `None` if they are unavailable or not contiguous.
 fn places() -> Option<[usize; 4]> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    let fields = stat.rsplit_once(") ")?.1.split(' ').collect::<Vec<_>>();
-    let places = fields.get(ARGUMENTS_BEGIN..=ENVIRONMENT_END)?.iter().map(|field| field.parse().ok());
-    let places: [usize; 4] = places.collect::<Option<Vec<_>>>()?.try_into().ok()?;
+    let places = ProcessStat::parse(&stat)?.argument_and_environment_addresses()?;
     are_usual(places).then_some(places)
 }
 

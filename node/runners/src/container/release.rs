@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use hyper::Method;
 use muster_guard::pidfd::Process;
+use muster_guard::process_stat::ProcessStat;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
@@ -18,8 +19,6 @@ use crate::engine::{Engine, EngineError};
 pub const VARIABLE: &str = "MUSTER_CONTAINER_RELEASE";
 /// Contains the locks of networks and the PID files of containers.
 pub(super) const RUN_DIRECTORY: &str = "/run/muster-containers";
-/// The index of the start time among the fields of `/proc/PID/stat` that follow the command name.
-const START_TIME_FIELD: usize = 19;
 
 /// The work of a clean-up besides the temporary bind mounts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +60,7 @@ impl PidFile {
 
 fn start_time(pid: i64) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    stat.rsplit_once(')')?.1.split_whitespace().nth(START_TIME_FIELD).map(str::to_owned)
+    ProcessStat::parse(&stat)?.started_ticks().map(|ticks| ticks.to_string())
 }
 
 /// Kills the task's container if necessary, then removes the bind mounts in `folder`.

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use muster_guard::process_stat::ProcessStat;
+
 /// The maximum number of processes that are inspected for one task.
 const MAX_PROCESSES: usize = 64;
 /// The unit of the start time in `/proc/PID/stat`. `USER_HZ` is 100 on all supported architectures.
@@ -54,8 +56,9 @@ fn without_deleted(link: &Path) -> Option<PathBuf> {
 /// Returns the executable of a process, found by its name, if that file was created after the process started.
 fn newer_than_process(process: &Path) -> Option<PathBuf> {
     let stat = fs::read_to_string(process.join("stat")).ok()?;
-    let (name, fields) = stat.split_once(" (")?.1.rsplit_once(") ")?;
-    let ticks: u64 = fields.split(' ').nth(19)?.parse().ok()?;
+    let stat = ProcessStat::parse(&stat)?;
+    let name = stat.name;
+    let ticks = stat.started_ticks()?;
     let system = fs::read_to_string("/proc/stat").ok()?;
     let boot = system.lines().find_map(|line| line.strip_prefix("btime "))?.parse().ok()?;
     let since_boot = Duration::from_millis(ticks.checked_mul(u64::from(TICK.subsec_millis()))?);

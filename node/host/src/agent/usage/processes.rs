@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_guard::mount_table::Mount;
+use muster_guard::process_stat::ProcessStat;
 
 /// The maximum number of processes in a tree.
 const MAX_PROCESSES: usize = 16_384;
@@ -103,11 +104,8 @@ impl Stat {
     }
 
     fn parse(stat: &str) -> Option<Self> {
-        // The name of the program comes first, and may contain any character.
-        let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-        let ticks =
-            fields.get(11..15)?.iter().try_fold(0_u64, |sum, field| sum.checked_add(field.parse().ok()?))?;
-        Some(Self { parent: fields.get(1)?.parse().ok()?, ticks })
+        let stat = ProcessStat::parse(stat)?;
+        Some(Self { parent: stat.parent()?, ticks: stat.cpu_ticks()? })
     }
 }
 

@@ -18,3 +18,4 @@ pub mod routing;
 pub mod submit;
 pub mod subprocess;
 pub mod task;
+pub mod tcp_table;

@@ -1,38 +1,15 @@
-//! Reads and parses `/proc/PID/net/tcp` and `tcp6`.
+//! Counts the unfinished connections in the kernel's TCP tables, and lists the listeners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 
-// From include/net/tcp_states.h.
-const ESTABLISHED: u8 = 1;
-const SYN_RECV: u8 = 3;
-const FIN_WAIT1: u8 = 4;
-const FIN_WAIT2: u8 = 5;
-const CLOSE_WAIT: u8 = 8;
-const LAST_ACK: u8 = 9;
-const LISTEN: u8 = 10;
-const CLOSING: u8 = 11;
-
-/// A network namespace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Namespace {
-    /// The agent's own.
-    Host,
-    /// That of a process.
-    Process(u32),
-}
-
-impl Namespace {
-    fn table(self, name: &str) -> PathBuf {
-        match self {
-            Self::Host => format!("/proc/self/net/{name}").into(),
-            Self::Process(pid) => format!("/proc/{pid}/net/{name}").into(),
-        }
-    }
-}
+pub use muster_base::tcp_table::Namespace;
+use muster_base::tcp_table::state::{
+    CLOSE_WAIT, CLOSING, ESTABLISHED, FIN_WAIT1, FIN_WAIT2, LAST_ACK, SYN_RECV,
+};
+use muster_base::tcp_table::{self, Socket};
 
 /// The unfinished TCP connections of a network namespace, by local port and address.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -42,11 +19,10 @@ impl Table {
     /// Reads the table. The kernel does not take a snapshot, so a connection can be missed while others open and close.
     pub fn read(namespace: Namespace) -> io::Result<Self> {
         let mut table = Self::default();
-        for name in ["tcp6", "tcp"] {
-            let path = namespace.table(name);
+        for (path, is_optional) in [(namespace.ipv6_table(), true), (namespace.ipv4_table(), false)] {
             match File::open(&path).and_then(|file| table.add(BufReader::new(file))) {
                 // A kernel without IPv6.
-                Err(error) if name == "tcp6" && error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) if is_optional && error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => {
                     return Err(io::Error::new(
                         error.kind(),
@@ -72,12 +48,11 @@ impl Table {
 
     /// A line that cannot be parsed is an error, because skipping it could end a drain early.
     fn add(&mut self, file: impl BufRead) -> io::Result<()> {
-        for line in file.lines().skip(1) {
-            let line = line?;
-            let malformed = || io::Error::new(io::ErrorKind::InvalidData, format!("malformed line {line:?}"));
-            let socket = Socket::parse(&line).ok_or_else(malformed)?;
-            if socket.is_unfinished() {
-                *self.0.entry(socket.port).or_default().entry(socket.address).or_default() += 1;
+        for socket in tcp_table::parse(file) {
+            let socket = socket?;
+            if is_unfinished(&socket) {
+                *self.0.entry(socket.port).or_default().entry(socket.address.to_canonical()).or_default() +=
+                    1;
             }
         }
         Ok(())
@@ -89,67 +64,19 @@ pub fn listeners() -> BTreeSet<SocketAddr> {
     listeners_in(Namespace::Host).into_iter().map(|(address, _)| address).collect()
 }
 
-/// The listening sockets with their inodes. The kernel lists them first, so the connections are not read.
+/// The listening sockets with their inodes.
 pub(super) fn listeners_in(namespace: Namespace) -> Vec<(SocketAddr, u64)> {
-    let mut all = Vec::new();
-    for file in ["tcp", "tcp6"].into_iter().filter_map(|name| File::open(namespace.table(name)).ok()) {
-        let sockets = BufReader::new(file).lines().skip(1).map_while(|line| Socket::parse(&line.ok()?));
-        let listening = sockets.take_while(|it| it.state == LISTEN);
-        all.extend(listening.map(|it| (SocketAddr::new(it.address, it.port), it.inode)));
-    }
-    all
+    namespace.listeners().map(|it| (SocketAddr::new(it.address.to_canonical(), it.port), it.inode)).collect()
 }
 
-/// One line of a table.
-struct Socket {
-    address: IpAddr,
-    port: u16,
-    state: u8,
-    /// Bytes that the peer has not acknowledged. A FIN counts as one.
-    unacknowledged: u32,
-    /// 0 if no process has it open.
-    inode: u64,
-}
-
-impl Socket {
-    /// The fields are `sl local remote st tx_queue:rx_queue tr:when retrnsmt uid timeout inode`, and more.
-    fn parse(line: &str) -> Option<Self> {
-        let mut fields = line.split_ascii_whitespace();
-        let (address, port) = fields.nth(1)?.split_once(':')?;
-        Some(Self {
-            address: parse_address(address)?,
-            port: u16::from_str_radix(port, 16).ok()?,
-            state: u8::from_str_radix(fields.nth(1)?, 16).ok()?,
-            unacknowledged: u32::from_str_radix(fields.next()?.split_once(':')?.0, 16).ok()?,
-            inode: fields.nth(4)?.parse().ok()?,
-        })
-    }
-
-    /// Whether stopping the server could still lose a request or a response.
-    fn is_unfinished(&self) -> bool {
-        match self.state {
-            // These include connections that the server has not accepted yet.
-            ESTABLISHED | SYN_RECV | CLOSE_WAIT => true,
-            // The server has ended its direction. It may still be reading, or its response may still be in transit.
-            FIN_WAIT1 | FIN_WAIT2 | LAST_ACK | CLOSING => self.inode != 0 || self.unacknowledged > 1,
-            _ => false,
-        }
-    }
-}
-
-/// The kernel prints each four bytes of an address as an integer in the host's byte order.
-fn parse_address(text: &str) -> Option<IpAddr> {
-    let word = |index: usize| {
-        let digits = text.get(index * 8..(index + 1) * 8)?;
-        u32::from_str_radix(digits, 16).ok().map(u32::to_ne_bytes)
-    };
-    match text.len() {
-        8 => Some(IpAddr::from(word(0)?)),
-        32 => {
-            let words = [word(0)?, word(1)?, word(2)?, word(3)?];
-            Some(IpAddr::from(<[u8; 16]>::try_from(words.as_flattened()).ok()?).to_canonical())
-        }
-        _ => None,
+/// Whether stopping the server could still lose a request or a response.
+fn is_unfinished(socket: &Socket) -> bool {
+    match socket.state {
+        // These include connections that the server has not accepted yet.
+        ESTABLISHED | SYN_RECV | CLOSE_WAIT => true,
+        // The server has ended its direction. It may still be reading, or its response may still be in transit.
+        FIN_WAIT1 | FIN_WAIT2 | LAST_ACK | CLOSING => socket.inode != 0 || socket.unacknowledged > 1,
+        _ => false,
     }
 }
 
@@ -158,6 +85,7 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::{Shutdown, TcpListener, TcpStream};
 
+    use muster_base::tcp_table::state::LISTEN;
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
 

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, BufRead, BufReader};
+use std::io;
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
+use muster_base::tcp_table::{Namespace, Socket, state};
 use muster_guard::pidfd::Process;
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use nix::sys::stat::fstat;
@@ -50,9 +51,7 @@ pub(super) async fn watch() {
             task_clock::sleep(INTERVAL).await;
         }
         let round = tokio::task::spawn_blocking(move || {
-            let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].into_iter().flat_map(fs::File::open);
-            let lines = tables.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok));
-            let current = update(&known, lines, geteuid().as_raw(), task_clock::now());
+            let current = update(&known, Namespace::Host.sockets(), geteuid().as_raw(), task_clock::now());
             (close_lost(&current), current)
         });
         let Ok((result, current)) = round.await else { return };
@@ -67,23 +66,21 @@ pub(super) async fn watch() {
     }
 }
 
-/// Finds the user's silent connections in the lines of `/proc/net/tcp`. A counter that has fallen shows a response.
-fn update(known: &Silences, lines: impl Iterator<Item = String>, user: u32, now: Instant) -> Silences {
-    const ESTABLISHED: &str = "01";
-    let parse = |line: String| {
-        let fields: Vec<_> = line.split_whitespace().collect();
-        let [_, _, _, ESTABLISHED, queues, _, retransmissions, owner, probes, inode, ..] = fields[..] else {
+/// Finds the user's silent connections. A counter that has fallen shows a response.
+fn update(known: &Silences, sockets: impl Iterator<Item = Socket>, user: u32, now: Instant) -> Silences {
+    let silence_of = |socket: Socket| {
+        let unanswered = socket.retransmissions.saturating_add(socket.probes);
+        if socket.state != state::ESTABLISHED || socket.owner != user || unanswered == 0 {
             return None;
-        };
-        let unanswered = u32::from_str_radix(retransmissions, 16).ok()?.saturating_add(probes.parse().ok()?);
-        let queued_bytes = u32::from_str_radix(queues.split_once(':')?.0, 16).ok()?;
-        let inode: u64 = inode.parse().ok()?;
-        let before =
-            known.get(&inode).filter(|it| it.unanswered <= unanswered && it.queued_bytes <= queued_bytes);
-        let silence = Silence { since: before.map_or(now, |it| it.since), unanswered, queued_bytes };
-        (unanswered > 0 && owner.parse() == Ok(user)).then_some((inode, silence))
+        }
+
+        let queued_bytes = socket.unacknowledged;
+        let before = known
+            .get(&socket.inode)
+            .filter(|it| it.unanswered <= unanswered && it.queued_bytes <= queued_bytes);
+        Some((socket.inode, Silence { since: before.map_or(now, |it| it.since), unanswered, queued_bytes }))
     };
-    lines.filter_map(parse).collect()
+    sockets.filter_map(silence_of).collect()
 }
 
 /// Closes the connections of the runner's descendants that have exceeded their limits.
@@ -166,7 +163,8 @@ mod tests {
             let line = format!(
                 "0: 0100000A:1538 0200000A:9C40 01 {queued:08X}:00000000 01:00000014 {retransmissions:08X} 104 {probes} 77 2"
             );
-            known = update(&known, std::iter::once(line), 104, begin + Duration::from_secs(second));
+            known =
+                update(&known, Socket::parse(&line).into_iter(), 104, begin + Duration::from_secs(second));
             assert_eq!(known.get(&77).map(|it| (it.since - begin).as_secs()), expected, "{second}");
         }
     }

@@ -4,11 +4,10 @@ mod demand;
 mod engines;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{BufRead, BufReader};
 use std::net::IpAddr;
 
 use muster_base::probes::{INTERVAL, Recorder};
+use muster_base::tcp_table::{Namespace, Socket};
 use muster_base::{blocking, clock};
 use muster_config::own::first_address_of_host;
 use muster_core::backoff::Backoff;
@@ -26,8 +25,6 @@ use super::{Monitor, TICK};
 use demand::Demand;
 use engines::EngineFailures;
 
-/// The state of a listening socket in `/proc/net/tcp`.
-const LISTEN: &str = "0A";
 /// After a round, the next one waits at least this many times as long, which limits its share of a core.
 const PAUSE_FACTOR: u32 = 10;
 
@@ -180,9 +177,7 @@ fn taken_ports(mut ports: BTreeSet<u16>, other_nodes: &[IpAddr]) -> BTreeSet<u16
     if ports.is_empty() {
         return ports;
     }
-    let tables =
-        ["/proc/self/net/tcp", "/proc/self/net/tcp6"].into_iter().filter_map(|path| File::open(path).ok());
-    let listening: BTreeSet<u16> = tables.flat_map(|file| wildcard_listeners(BufReader::new(file))).collect();
+    let listening = wildcard_ports(Namespace::Host.listeners());
     ports.retain(|port| listening.contains(port));
     // If another node shares this network namespace, the listener may be its instance.
     if !ports.is_empty() && first_address_of_host(other_nodes.iter().copied()).is_some() {
@@ -191,16 +186,8 @@ fn taken_ports(mut ports: BTreeSet<u16>, other_nodes: &[IpAddr]) -> BTreeSet<u16
     ports
 }
 
-/// The kernel lists listening sockets first, so the connections are not read.
-fn wildcard_listeners(table: impl BufRead) -> Vec<u16> {
-    let lines = table.lines().map_while(Result::ok).skip(1);
-    let listeners = lines.take_while(|line| line.split_whitespace().nth(3) == Some(LISTEN));
-    let port = |line: String| {
-        let (address, port) = line.split_whitespace().nth(1)?.split_once(':')?;
-        let is_wildcard = address.bytes().all(|digit| digit == b'0');
-        if is_wildcard { u16::from_str_radix(port, 16).ok() } else { None }
-    };
-    listeners.filter_map(port).collect()
+fn wildcard_ports(listeners: impl Iterator<Item = Socket>) -> BTreeSet<u16> {
+    listeners.filter(|socket| socket.address.is_unspecified()).map(|socket| socket.port).collect()
 }
 
 #[cfg(test)]
@@ -209,10 +196,10 @@ mod tests {
 
     #[test]
     fn only_a_listener_at_all_addresses_takes_a_port() {
-        let table = "sl local_address rem_address st\n\
-            0: 00000000:1F90 00000000:0000 0A\n\
-            1: 0100007F:1F91 00000000:0000 0A\n\
-            2: 00000000:1F92 0100007F:0050 01\n";
-        assert_eq!(wildcard_listeners(table.as_bytes()), [8080]);
+        let listener =
+            |local| Socket::parse(&format!("0: {local} 00000000:0000 0A 0:0 0:0 0 0 0 1")).unwrap();
+        let listeners =
+            ["00000000:1F90", "0100007F:1F91", "00000000000000000000000000000000:1F92"].map(listener);
+        assert_eq!(wildcard_ports(listeners.into_iter()), [8080, 8082].into());
     }
 }

@@ -15,8 +15,15 @@ struct Rule {
     exceptions: &'static [&'static str],
 }
 
-const RULES: [Rule; 5] = [
+const RULES: [Rule; 7] = [
     Rule { patterns: &[&["mountinfo"]], home: "node/guard/src/mount_table.rs", exceptions: &[] },
+    Rule { patterns: &[&["net/tcp"], &["\"tcp6\""]], home: "node/base/src/tcp_table.rs", exceptions: &[] },
+    Rule {
+        // A parser of /proc/PID/stat has to find the last parenthesis.
+        patterns: &[&["rsplit", "(')')"], &["rsplit", "(\") \")"], &["rfind(')')"]],
+        home: "node/guard/src/process_stat.rs",
+        exceptions: &[],
+    },
     Rule {
         patterns: &[&[".output()"], &[".wait_with_output()"]],
         home: "node/base/src/subprocess.rs",

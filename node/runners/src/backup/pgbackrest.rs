@@ -129,24 +129,40 @@ fn describe_error(error: &str) -> String {
     message
 }
 
+/// A failed attempt of [`retry_throttled`].
+#[derive(Debug)]
+pub struct Failure {
+    pub error: Error,
+    /// The store has asked for fewer requests.
+    pub is_throttled: bool,
+}
+
+impl From<Error> for Failure {
+    /// The error of a command quotes pgBackRest's own message, which is the only sign of throttling.
+    fn from(error: Error) -> Self {
+        Self { is_throttled: error.to_string().contains(THROTTLED), error }
+    }
+}
+
 /// Repeats a command for as long as the store throttles it. pgBackRest does that itself only since version 2.57.
 ///
 /// # Errors
 /// Any other error, or the last one.
-pub async fn retry_throttled<T, F>(attempt: impl Fn() -> F) -> Result<T, Error>
+pub async fn retry_throttled<T, E, F>(attempt: impl Fn() -> F) -> Result<T, Error>
 where
-    F: Future<Output = Result<T, Error>>,
+    E: Into<Failure>,
+    F: Future<Output = Result<T, E>>,
 {
     for seconds in THROTTLING_PAUSES {
-        match attempt().await {
-            Err(error) if error.to_string().contains(THROTTLED) => {
+        match attempt().await.map_err(E::into) {
+            Err(Failure { is_throttled: true, .. }) => {
                 log_line(format_args!("the store limits requests; trying again in {seconds} s"));
                 task_clock::sleep(Duration::from_secs(seconds)).await;
             }
-            result => return result,
+            result => return result.map_err(|failure| failure.error),
         }
     }
-    attempt().await
+    attempt().await.map_err(|failure| failure.into().error)
 }
 
 /// Version 2.55 prints its warnings about the options to stdout, before it applies the log levels.

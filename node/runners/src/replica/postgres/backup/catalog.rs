@@ -6,7 +6,8 @@ use muster_core::promotion::Position;
 use muster_core::time::Timestamp;
 use serde::Deserialize;
 
-use crate::backup::pgbackrest::THROTTLED;
+use crate::backup::pgbackrest::{Failure, THROTTLED};
+use crate::replica::backend::Error;
 use crate::replica::postgres::archive::TIMELINE_DIGITS;
 use crate::replica::postgres::history::segment_name;
 use crate::replica::postgres::pgbackrest::info::{self, Tablespace};
@@ -109,28 +110,32 @@ impl Backup {
 }
 
 /// The cause and the remedy for the status message of a repository that cannot be read.
-fn describe_failure(message: &str) -> String {
-    if message.contains("failed with 403") || message.contains("failed with 401") {
+fn describe_failure(message: &str) -> Failure {
+    let mut is_throttled = false;
+    let text = if message.contains("failed with 403") || message.contains("failed with 401") {
         "the store refuses the key; run 'musterctl backup enable' with a valid key, or use a current kit"
             .to_owned()
     } else if message.contains(THROTTLED) {
-        format!("the request for the list of backups has {THROTTLED} (Too Many Requests); try again later")
+        is_throttled = true;
+        "the request for the list of backups has failed with 429 (Too Many Requests); try again later"
+            .to_owned()
     } else if ["CryptoError", "FormatError", "ChecksumError"].iter().any(|name| message.contains(name)) {
         "cannot decrypt the list of backups, so the key is wrong or the list is damaged; use the kit of this repository"
             .to_owned()
     } else {
         let cause = message.lines().take(2).map(str::trim).collect::<Vec<_>>().join(" ");
         format!("cannot read the list of backups: {cause}; check the store")
-    }
+    };
+    Failure { error: Error::Failed(text), is_throttled }
 }
 
 impl Catalog {
     /// pgBackRest exits with 0 even if it cannot read the repository.
-    pub fn parse(json: &str) -> Result<Self, String> {
+    pub fn parse(json: &str) -> Result<Self, Failure> {
         // With a wrong key, the message quotes arbitrary bytes without escaping them.
         let json = json.replace(char::is_control, " ");
-        let stanza = info::parse::<serde_json::Value>(&json)?.unwrap_or_default();
-        let this = Self::deserialize(&stanza).map_err(info::invalid)?;
+        let stanza = info::parse::<serde_json::Value>(&json).map_err(Error::Failed)?.unwrap_or_default();
+        let this = Self::deserialize(&stanza).map_err(info::invalid).map_err(Error::Failed)?;
         if READABLE.contains(&this.status.code) {
             return Ok(this);
         }
@@ -270,7 +275,7 @@ pub(super) mod tests {
     #[test]
     fn malformed_output_is_an_error() {
         for json in ["", "[", "{}", "[]", "[{}]"] {
-            let error = Catalog::parse(json).unwrap_err();
+            let error = Catalog::parse(json).unwrap_err().error.to_string();
             assert!(error.starts_with("the output of pgbackrest info is invalid: "), "{error}");
         }
     }
@@ -279,7 +284,23 @@ pub(super) mod tests {
     fn unescaped_bytes_do_not_hide_a_wrong_key() {
         let status = "{\"code\": 99, \"message\": \"[FormatError] \u{1}\"}";
         let json = format!(r#"[{{"backup": [], "archive": [], "status": {status}}}]"#);
-        assert!(Catalog::parse(&json).unwrap_err().starts_with("cannot decrypt the list of backups"));
+        assert!(
+            Catalog::parse(&json)
+                .unwrap_err()
+                .error
+                .to_string()
+                .starts_with("cannot decrypt the list of backups")
+        );
+    }
+
+    #[test]
+    fn only_a_throttled_request_is_repeated() {
+        for (message, is_throttled) in
+            [("HTTP request failed with 429", true), ("HTTP request failed with 403", false)]
+        {
+            assert_eq!(describe_failure(message).is_throttled, is_throttled);
+            assert_eq!(Failure::from(Error::Failed(message.to_owned())).is_throttled, is_throttled);
+        }
     }
 
     proptest! {

@@ -94,7 +94,7 @@ impl Repository {
             }
 
             let json = request(&mut command).await?;
-            Catalog::parse(&json).map_err(Error::Failed)
+            Catalog::parse(&json)
         })
         .await
     }

@@ -230,7 +230,7 @@ fn failed(step: &'static str) -> impl Fn(Errno) -> Refusal {
 }
 
 pub(crate) fn refusal_of(spec: &TaskSpec, step: String, errno: i32) -> Refusal {
-    if let Some((key, fault)) = step.strip_prefix(child::USE).and_then(|rest| rest.split_once(": ")) {
+    if let Some((key, fault)) = child::faulty_key(&step) {
         return bad_spec(key, fault);
     }
     let name = |value: &Option<String>| value.clone().unwrap_or_default();

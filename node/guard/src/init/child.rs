@@ -25,7 +25,7 @@ pub(crate) const ENTER_DIRECTORY: &str = "enter the directory";
 /// See [`ENTER_DIRECTORY`].
 pub(crate) const EXECUTE: &str = "execute the command";
 /// The prefix of a step whose failure has a known cause. It is followed by the spec key, `: ` and the cause.
-pub(crate) const USE: &str = "use the ";
+const USE: &str = "use the ";
 
 const USUAL_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Linux's default timer slack, in nanoseconds; the guard's own is much smaller and would be inherited.
@@ -68,6 +68,11 @@ impl Failure {
     fn of(key: &str, fault: &str, errno: Errno) -> Self {
         Self { step: format!("{USE}{key}: {fault}"), errno }
     }
+}
+
+/// The spec key and the cause, if the step is that of a [`Failure::of`].
+pub(crate) fn faulty_key(step: &str) -> Option<(&str, &str)> {
+    step.strip_prefix(USE)?.split_once(": ")
 }
 
 /// A command to run, and the destination of its output.
@@ -345,6 +350,13 @@ fn execute_path(path: &str, arguments: &[CString], variables: &[CString], search
 mod tests {
     use super::*;
     use crate::fixture::{apart, as_init, as_root, write_program};
+
+    #[test]
+    fn only_a_failure_of_a_key_names_one() {
+        let failure = Failure::of("command", "line 1: no interpreter", Errno::ENOENT);
+        assert_eq!(faulty_key(&failure.step), Some(("command", "line 1: no interpreter")));
+        assert_eq!(faulty_key(EXECUTE), None);
+    }
 
     #[test]
     fn path_search_continues_and_reports_the_last_program_found() {

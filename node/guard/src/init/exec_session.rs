@@ -157,7 +157,7 @@ fn why_not_executed(order: &RunOrder, failure: &OwnedFd) -> Option<RunOutcome> {
 
 fn not_executed(order: &RunOrder, step: &str, errno: Errno) -> RunOutcome {
     let program = order.argv.first().map_or("", String::as_str);
-    let reason = match step.strip_prefix(child::USE).and_then(|rest| rest.split_once(": ")) {
+    let reason = match child::faulty_key(step) {
         Some(("command", fault)) => format!("{program}: {fault}"),
         Some((key, fault)) => format!("{key}: {fault}"),
         None if step == child::EXECUTE => format!("{program}: {}", errno.desc()),

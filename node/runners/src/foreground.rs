@@ -18,6 +18,9 @@ use muster_unit_ocf::unit::Unsupported;
 
 use crate::task_clock::{self, Instant};
 
+/// Precedes the cause of a failed start in the task's log. The agent omits it when it quotes the cause.
+pub const NOT_UP_CONTEXT: &str = "it did not come up: ";
+
 /// Why a unit or resource agent could not be run, or has stopped running.
 #[derive(Debug, thiserror::Error)]
 pub enum ForegroundError {
@@ -44,7 +47,7 @@ pub enum ForegroundError {
     #[error("{agent} cannot be used with these settings: {why}")]
     Misused { agent: String, why: String },
     /// It failed to start.
-    #[error("it did not come up: {0}")]
+    #[error("{NOT_UP_CONTEXT}{0}")]
     NotUp(String),
     /// It exited on its own; the cause has already been logged.
     #[error("it exited with status {0}")]

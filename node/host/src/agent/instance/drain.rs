@@ -41,6 +41,13 @@ const ADDRESS_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The status message of a draining instance. It is constant, because each change is a log entry.
 const DRAINING: &str = "draining connections";
 
+/// Whether a recorded status message is that of a drain. The state has no other sign of one.
+fn is_drain_message(message: &str) -> bool {
+    // An agent can be upgraded during a drain, so this wording of 0.5.0 and older must not change.
+    const RELEASED: &str = "draining connections";
+    [DRAINING, RELEASED].contains(&message)
+}
+
 /// The longest wait for connections, by host port.
 type Limits = BTreeMap<u16, Duration>;
 
@@ -235,7 +242,7 @@ impl Instance {
     /// Whether clients were sent to it. After a restart of the agent, only the state may know that.
     fn was_ready(&self) -> bool {
         let recorded = self.placed_now().and_then(|placed| placed.recorded.as_ref());
-        if recorded.is_some_and(|recorded| recorded.message.as_deref() == Some(DRAINING)) {
+        if recorded.and_then(|recorded| recorded.message.as_deref()).is_some_and(is_drain_message) {
             return true;
         }
         let has_failed =

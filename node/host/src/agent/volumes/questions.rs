@@ -139,6 +139,13 @@ async fn exclude(host: &Host, service: &ServiceName, generation: Generation) -> 
     answer
 }
 
+/// Whether the leader refused with [`Denied::Waits`]. Its refusal has only the text.
+fn is_wait_for_peer(why: &str) -> bool {
+    // The wording of leaders of 0.5.0 and older, which must not change.
+    const RELEASED: &str = "writes wait for the other copy, because of when_alone = \"wait\"";
+    why == Denied::Waits.to_string() || why == RELEASED
+}
+
 async fn commit(host: &Host, service: &ServiceName, command: HostCommand) -> Answer {
     let state = host.state();
     let Some(copy) = state.volumes.sets.get(service).and_then(|set| set.copy_on(host.settings.node)) else {
@@ -149,12 +156,22 @@ async fn commit(host: &Host, service: &ServiceName, command: HostCommand) -> Ans
 
     match host.submit.submit(Command::Volume(Host::command(copy.id, service, command))).await {
         Ok(_) => Answer::Done,
-        Err(SubmitError::Refused(Refusal::Volume { why, .. })) if why == Denied::Waits.to_string() => {
-            Answer::Wait(why)
-        }
+        Err(SubmitError::Refused(Refusal::Volume { why, .. })) if is_wait_for_peer(&why) => Answer::Wait(why),
         Err(SubmitError::Refused(refusal @ (Refusal::Volume { .. } | Refusal::NoSuchVolume(_)))) => {
             Answer::Refused(refusal.to_string())
         }
         Err(error) => Answer::Wait(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_for_the_peer_is_recognised_in_the_current_and_the_released_wording() {
+        assert!(is_wait_for_peer(&Denied::Waits.to_string()));
+        assert!(is_wait_for_peer("writes wait for the other copy, because of when_alone = \"wait\""));
+        assert!(!is_wait_for_peer(&Denied::NotCurrent.to_string()));
     }
 }

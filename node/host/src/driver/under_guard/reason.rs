@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use muster_guard::protocol::EnvText;
+use muster_runners::foreground::NOT_UP_CONTEXT;
 
 use crate::driver::{SecretValues, TaskId};
 use crate::task_logs::{LogQuery, Past, read_logs};
@@ -20,7 +21,7 @@ const POINTER: &str = "'musterctl service logs'";
 const ERROR: &str = "error: ";
 /// Contexts that only repeat that the start failed.
 const CONTEXTS: [&str; 6] = [
-    "it did not come up: ",
+    NOT_UP_CONTEXT,
     "failed to create task for container: ",
     "failed to create shim task: ",
     "OCI runtime create failed: ",
@@ -131,6 +132,8 @@ pub(crate) fn shortened(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use muster_runners::foreground::ForegroundError;
+
     use super::*;
 
     fn message_for(summary: &str, log: &str) -> Option<String> {
@@ -162,7 +165,7 @@ mod tests {
 
     #[test]
     fn a_resource_agent_gives_its_own_reason() {
-        let failed = "error: it did not come up: start exited with status 1";
+        let failed = format!("error: {}", ForegroundError::NotUp("start exited with status 1".to_owned()));
         let log = format!("ocf-exit-reason:no such pool\nstopping\n{failed}");
         assert_eq!(
             message_for("no start", &log).unwrap(),

@@ -209,9 +209,9 @@ pub struct Context {
     pub now: Timestamp,
     /// The entry that is being applied.
     pub revision: Revision,
-    /// Whether the rules of feature level 14 are active.
+    /// Whether feature level 14 is active: positions are verified against the history (P12), and each primary has its own token.
     pub is_level_14: bool,
-    /// Whether the rules of feature level 15 are active.
+    /// Whether feature level 15 is active: disk marks (P7), probes and read-only members have their effect.
     pub is_level_15: bool,
     /// Whether the rules of feature level 19 are active.
     pub is_level_19: bool,

@@ -1,4 +1,8 @@
 //! Elections: when one begins, which responses count, and who wins (P1 to P7).
+//!
+//! In production, every constant of the parameter `R` is true. The simulation makes one false to prove that its rule is needed.
+//!
+//! An election has the number of the timeline that its winner will begin, so `timeline` identifies both.
 
 mod explanation;
 
@@ -42,6 +46,15 @@ struct Rank {
     weight: i64,
     is_not_last_primary: bool,
     lowest_id: Reverse<MemberId>,
+}
+
+/// Which members are running but have not responded to the election yet.
+#[derive(Clone, Copy)]
+struct SilentMembers {
+    any_in_quorum: bool,
+    /// The target of a switchover.
+    requested: bool,
+    last_primary: bool,
 }
 
 impl Election {
@@ -260,19 +273,16 @@ impl ReplicaSet {
             return None;
         }
 
-        let is_silent = |id: MemberId| context.is_live(id) && self.response::<R>(context, id).is_none();
-        let is_any_silent = self.members.keys().any(|id| self.is_in_quorum(*id) && is_silent(*id));
-        let is_requested_silent = election.requested.is_some_and(is_silent);
-        let is_last_primary_silent = self.last_primary.is_some_and(is_silent);
-
-        // P5: enough responses prove the best of them, and so does the response of the last primary.
+        // P5: enough responses prove the best of them, and so does a response of the last primary that is comparable with them.
         let responses = self.responses::<R>(context);
-        let last_primary = self.response_of_last_primary::<R>(context);
+        let last_primary_response = self.response_of_last_primary::<R>(context);
         let is_proven = self.shortfall::<R>(&self.with_bounds::<R>(context, &responses)) == 0
-            || last_primary.is_some_and(|(member, _)| responses.contains_key(&member));
+            || last_primary_response.is_some_and(|(member, _)| responses.contains_key(&member));
 
+        // The last primary has every acknowledged write, so it may always succeed itself if no other member may win.
+        let silent = self.silent_members::<R>(context, election);
         let resume_last_primary = |may_improve: bool| {
-            let (member, position) = last_primary?;
+            let (member, position) = last_primary_response?;
             Some(Candidate { member, position, is_proven: true, may_improve })
         };
 
@@ -282,36 +292,69 @@ impl ReplicaSet {
             .filter(|(id, _)| may_win(**id))
             .max_by_key(|(id, position)| self.rank::<R>(context, election, **id, **position));
         let Some((&member, &position)) = best else {
-            return resume_last_primary(is_any_silent);
+            return resume_last_primary(silent.any_in_quorum);
         };
 
         // While failover is paused, the role moves only to a member that was asked for.
         if self.is_paused && !(is_proven && election.requested == Some(member)) {
-            return resume_last_primary(is_requested_silent);
+            return resume_last_primary(silent.requested);
         }
 
         if !is_proven {
             // A last primary whose server was restarted has every write, but its position may not be comparable.
-            if last_primary.is_some() {
-                return resume_last_primary(is_any_silent);
+            if last_primary_response.is_some() {
+                return resume_last_primary(silent.any_in_quorum);
             }
             if self.is_asynchronous(context) && Self::is_within_max_lag(context, election, position) {
-                return Some(Candidate { member, position, is_proven: false, may_improve: is_any_silent });
+                return Some(Candidate {
+                    member,
+                    position,
+                    is_proven: false,
+                    may_improve: silent.any_in_quorum,
+                });
             }
             return None;
+        }
+
+        let may_improve = self.awaits_better_winner(context, election, member, silent);
+        Some(Candidate { member, position, is_proven, may_improve })
+    }
+
+    fn silent_members<R: Rules>(&self, context: &Context, election: &Election) -> SilentMembers {
+        let is_silent = |id: MemberId| context.is_live(id) && self.response::<R>(context, id).is_none();
+        SilentMembers {
+            any_in_quorum: self.members.keys().any(|id| self.is_in_quorum(*id) && is_silent(*id)),
+            requested: election.requested.is_some_and(is_silent),
+            last_primary: self.last_primary.is_some_and(is_silent),
+        }
+    }
+
+    /// P6: whether a member that has yet to respond would be a better winner than `member`, which is proven.
+    fn awaits_better_winner(
+        &self,
+        context: &Context,
+        election: &Election,
+        member: MemberId,
+        silent: SilentMembers,
+    ) -> bool {
+        if silent.requested {
+            return true;
         }
 
         // After a restart of the whole site, the last primary may have records that no standby has, and would need a rewind.
         let is_cold_start = context.is_level_14
             && context.hosts.get(&member).is_some_and(|host| host.placed_at > election.since);
-        let planned_election_waits = match election.cause {
-            ElectionCause::Switchover => self.last_primary == Some(member) && is_any_silent,
-            ElectionCause::Restart => is_last_primary_silent,
+        if is_cold_start && silent.last_primary {
+            return true;
+        }
+
+        match election.cause {
+            // A switchover should move the role.
+            ElectionCause::Switchover => self.last_primary == Some(member) && silent.any_in_quorum,
+            // A restart should not.
+            ElectionCause::Restart => silent.last_primary,
             ElectionCause::Bootstrap | ElectionCause::Failover => false,
-        };
-        let may_improve =
-            is_requested_silent || (is_cold_start && is_last_primary_silent) || planned_election_waits;
-        Some(Candidate { member, position, is_proven, may_improve })
+        }
     }
 
     fn rank<R: Rules>(
@@ -460,6 +503,7 @@ impl ReplicaSet {
                 && !member.report.is_unverified
             {
                 member.synced = None;
+                // The time serves as the ID of the request, and 0 means that there is none.
                 member.reinit = context.now.0.max(1);
             }
         }

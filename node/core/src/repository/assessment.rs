@@ -163,8 +163,8 @@ fn method_name(spec: &ServiceSpec) -> Option<&'static str> {
 
 /// The verdict on an archive with a gap that no base backup follows (A3).
 fn assess_gap(spec: &ServiceSpec, gap: &Gap) -> Verdict {
-    let with_own_archive = spec.postgres().filter(|postgres| postgres.archive.is_some());
-    let remedy = match with_own_archive {
+    let self_archiving_server = spec.postgres().filter(|postgres| postgres.archive.is_some());
+    let remedy = match self_archiving_server {
         None => "Muster takes a backup as soon as the store works".to_owned(),
         // With the key `pgbackrest`, the primary lists the backups and notices the new one.
         Some(postgres) if postgres.settings.copy.pgbackrest.is_some() => "take a base backup".to_owned(),
@@ -302,12 +302,10 @@ impl State {
         let Some(backup) = &lineage.backup else { return self.assess_first_backup(lineage, now) };
         let Some((_, recovery_point)) = lineage.window else { return self.assess_first_backup(lineage, now) };
 
-        // A test that cannot be attempted ends as a failed run too, but says nothing about the backup.
-        let test_obstacle = match lineage.test_failure {
-            Some(_) => None,
-            None => lineage.test_obstacle.as_deref(),
-        };
-        if test_obstacle.is_none()
+        // A test that cannot be attempted ends as a failed run too, but says nothing about the backup. A failure that an
+        // earlier test has reported still counts.
+        let is_only_obstructed = lineage.test_obstacle.is_some() && lineage.test_failure.is_none();
+        if !is_only_obstructed
             && let Some(cause) = self.job_failure(lineage, JobKind::Test, lineage.test_failure.as_deref())
         {
             return Condition::Failing.because(format!("the latest restore test has failed: {cause}"));
@@ -317,10 +315,11 @@ impl State {
             return Condition::Stale.because(reason);
         }
 
-        match test_obstacle {
-            Some(obstacle) => Condition::Untested.because(format!("the restore test cannot run: {obstacle}")),
-            None => self.assess_test(lineage, now),
+        if is_only_obstructed && let Some(obstacle) = &lineage.test_obstacle {
+            return Condition::Untested.because(format!("the restore test cannot run: {obstacle}"));
         }
+
+        self.assess_test(lineage, now)
     }
 
     /// The condition of a lineage without a backup, which has been due since the lineage began (B9).
@@ -345,10 +344,11 @@ impl State {
     ) -> Option<String> {
         let name = &lineage.spec.name;
 
+        // Only PostgreSQL is exempt while it is stopped, because it has archived its WAL. Other data may have changed between
+        // its last backup and its stop.
         if is_continuous(lineage) {
-            // A stopped PostgreSQL has archived its WAL. Other data may have changed between its last backup and its stop.
-            let is_running = self.services.get(name).is_some_and(|service| service.wanted);
-            if !is_running {
+            let is_started = self.services.get(name).is_some_and(|service| service.wanted);
+            if !is_started {
                 return None;
             }
             if now.since(recovery_point) > ARCHIVE_AGE {
@@ -411,7 +411,7 @@ impl State {
         now.since(due) > limit
     }
 
-    /// The reported failure, or else that of a run which could not report.
+    /// Why a job has no result: it cannot be created, it has reported a failure, or its last run failed without a report.
     fn job_failure(&self, lineage: &Lineage, kind: JobKind, reported: Option<&str>) -> Option<String> {
         let name = kind.job_name(&lineage.spec.name);
         if !self.data_backups.jobs.contains_key(&name) {
@@ -425,7 +425,7 @@ impl State {
         }
 
         let last_run = self.job(&name)?.last_run.as_ref()?;
-        // The job outlives a lineage, so that run may have worked for the previous one.
+        // The job outlives a lineage, so that run may have worked for the previous one. Both numbers are log revisions.
         if last_run.id < lineage.created {
             return None;
         }
@@ -445,13 +445,15 @@ impl State {
         let mut ticks = Vec::new();
         for entry in &job.history {
             match entry {
-                // The clock of the job's host may be behind the leader's, so a backup can seem to precede its own tick.
+                // `time` comes from the clock of the job's host, which may be behind the leader's, so a backup can seem to
+                // precede its own tick. The leader's own times show whether the run has been served.
                 HistoryEntry::Run(run) => {
                     let has_succeeded_since = job.last_success.is_some_and(|success| success >= run.queued);
                     if !has_succeeded_since && let Some(tick) = run.tick {
                         ticks.push(tick);
                     }
                 }
+                // Only the ends of a series are stored, so the result may be later than the true tick, but never earlier.
                 HistoryEntry::Skipped { ticks: skipped, .. } => ticks.extend([skipped.first, skipped.last]),
                 HistoryEntry::Unknown { .. } => {}
             }

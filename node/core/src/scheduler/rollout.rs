@@ -10,7 +10,7 @@ use crate::id::{NodeId, SlotId, TaskName};
 use crate::plan::{Action, ActionKind};
 use crate::spec::Mode;
 use crate::state::State;
-use crate::state::service::Service;
+use crate::state::service::{Former, Service};
 use crate::state::slot::{InstanceState, Phase, Placement, Slot};
 use crate::time::Timestamp;
 
@@ -18,7 +18,8 @@ use crate::time::Timestamp;
 const RESTART_REASON: &str = "rolling update";
 
 pub(super) fn roll_out(context: &mut PlanContext<'_>) {
-    let work_queue = context.work_queue.by_importance(context, false);
+    let with_vacant = false;
+    let work_queue = context.work_queue.by_importance(context, with_vacant);
     for slots in work_queue.chunk_by(|one, next| one.service == next.service) {
         if let Some(service) = slots.first().and_then(|slot| context.service(&slot.service)) {
             roll_out_service(context, &service, slots);
@@ -150,7 +151,8 @@ fn less_crowded(
     if !is_replicated || service.spec.pinned || !service.runs_former(from) {
         return None;
     }
-    let is_reverted = service.former.iter().any(|former| former.left && former.made == from.made);
+    let is_its_version = |former: &&Former| former.made == from.made;
+    let is_reverted = service.former.iter().filter(is_its_version).any(|former| former.left);
     if from.is_running() && !is_reverted {
         return None;
     }
@@ -180,7 +182,8 @@ fn replacement_first(
     }
 
     let mut query = PlacementQuery::new(context, slot, Purpose::Improve(from.node))?;
-    // If the new version fails its probe everywhere, a replacement that fails is better than a restart in place.
+    // A planned move refuses nodes with a failed probe. If the new version fails its probe everywhere, a replacement that
+    // fails is still better than a restart in place, so those nodes are admitted.
     query.is_planned = false;
     let choice = query.choose()?;
     let here = context.site(from.node)?.at;
@@ -204,7 +207,7 @@ fn may_go_on(context: &PlanContext<'_>, service: &Service, slots: &[SlotId]) -> 
 
     let is_updated = |slot: &&SlotId| {
         let Some(current) = context.slot(slot).and_then(Slot::current) else { return false };
-        // An instance that is being restarted comes back as a canary.
+        // A revocation with a target is a restart, and the instance comes back with the new version.
         !service.is_outdated(current) || matches!(current.phase, Phase::Revoking { target: Some(_), .. })
     };
     let updated = slots.iter().filter(is_updated).count() + extra::updated(context, service);
@@ -212,8 +215,8 @@ fn may_go_on(context: &PlanContext<'_>, service: &Service, slots: &[SlotId]) -> 
     under_way < max_parallel && !service.is_paused() && !service.waits_after(updated)
 }
 
-/// Whether an instance is being stopped, or has not yet been healthy for long enough. Such instances count against
-/// `max_parallel`.
+/// Whether an instance is being stopped, has failed and has no node, or has not yet been healthy for long enough. Such
+/// instances count against `max_parallel`.
 pub(super) fn is_under_way(context: &PlanContext<'_>, service: &Service, slot: &SlotId) -> bool {
     let Some(entry) = context.slot(slot) else { return false };
     let Some((last, older)) = entry.placements.split_last() else {
@@ -232,6 +235,7 @@ pub(super) fn is_under_way(context: &PlanContext<'_>, service: &Service, slot: &
 /// Whether the host of an `everywhere` or pinned instance would take it, were it not for its failures.
 fn has_place(context: &PlanContext<'_>, slot: &SlotId) -> bool {
     let is_pinned = context.state.is_pinned(&slot.service);
+    // The index of an `everywhere` instance is the ID of its node.
     let own_node = if is_pinned { context.state.node_with_data(slot) } else { Some(NodeId(slot.index)) };
     let Some(site) = own_node.and_then(|node| context.site(node)) else { return false };
 
@@ -245,7 +249,7 @@ fn has_place(context: &PlanContext<'_>, slot: &SlotId) -> bool {
     fit.is_some_and(|fit| fit.objection(&site).is_none())
 }
 
-/// The time from which an instance counts as started.
+/// The time from which an instance counts as started. During its trial, that time is in the future.
 pub(super) fn healthy_since(service: &Service, placement: &Placement) -> Option<Timestamp> {
     // An instance that ran before this rollout needs no observation period.
     let patience = if placement.on_trial { service.trial_time() } else { std::time::Duration::ZERO };

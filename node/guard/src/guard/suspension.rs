@@ -41,7 +41,8 @@ const CLIENTS_WAIT_NS: u64 = 5_000_000_000;
 /// A suspension in progress.
 #[derive(Debug)]
 pub(super) struct Suspension {
-    /// Distinguishes its orders to withdraw from those of earlier suspensions.
+    /// The holder of a virtual IP is not frozen, but ordered to withdraw its address. It confirms that with this number, so
+    /// that a confirmation from an earlier suspension does not count.
     number: u64,
     began: HostInstant,
     /// When tasks without a proof are killed if other slots under their shim would otherwise die. On `CLOCK_BOOTTIME`.
@@ -195,7 +196,8 @@ impl Guard {
             reset_clients_at_ns: Some(now.boottime_ns + CLIENTS_WAIT_NS),
         });
 
-        // The timers fire early by a share of the time that remained when they were armed.
+        // A timer has a margin for clock drift in proportion to the time that remained when it was armed. Arming it again
+        // now reduces that margin, which leaves more time for the freeze.
         self.arm_bound_shims(now);
         self.tasks.pause_attempts(now.boottime_ns);
 
@@ -318,6 +320,7 @@ impl Guard {
     /// Once the lease has expired, kills everything that is not suspended, and ends the session if nothing is.
     fn enforce_lapse(&mut self, now: HostInstant) {
         let Some(session) = &mut self.session else { return };
+        // The lease has this phase only from its expiry on, which is later than the start of the suspension.
         if session.lease.phase(now) != Phase::Suspended {
             return;
         }
@@ -326,9 +329,9 @@ impl Guard {
         let bound_shims = self.bound_shims();
         let is_postponed =
             |task: &Task| self.shims.bound().any(|shim| shim.number == task.shim && shim.is_postponed());
-        let running =
-            self.slots(|task| depends_on_lease(task, &bound_shims) && !task.lapsed && !is_postponed(task));
-        self.kill_slots(running, "the lease has expired, and it is not suspended");
+        let may_run = |task: &Task| !task.lapsed && !is_postponed(task);
+        let unprotected = self.slots(|task| depends_on_lease(task, &bound_shims) && may_run(task));
+        self.kill_slots(unprotected, "the lease has expired, and it is not suspended");
         for shim in self.shims.all.iter_mut().filter(|shim| shim.is_bound() && !shim.is_postponed()) {
             shim.end(now.boottime_ns, self.tasks.have_an_init_that_kills(shim.number));
         }
@@ -353,6 +356,7 @@ impl Guard {
             } else if shim.is_postponed() && !shim.owes_reply() {
                 // Confirmations carry no ID, so only one may be outstanding. A failed request is repeated in the next call.
                 let is_earlier = shim.arm_for_resume(timer_ns).unwrap_or(false);
+                // The inits are a second line of defense, and would sleep until the postponed time.
                 if is_earlier {
                     self.tasks.wake_inits(shim.number);
                 }

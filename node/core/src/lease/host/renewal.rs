@@ -14,6 +14,7 @@ use crate::time::HostInstant;
 const MARGIN_IN_HEARTBEATS: u64 = 2;
 
 impl<R: Rules> HostLease<R> {
+    /// Processes an ack. The caller has checked that killing has not begun (R4).
     pub(super) fn on_ack(&mut self, now: HostInstant, ack: &Ack) -> HostEffect {
         if self.sends.get(ack.seq).is_none() {
             // Ignore the ack: this session never sent that heartbeat, or sent it too long ago to renew the lease.
@@ -41,6 +42,7 @@ impl<R: Rules> HostLease<R> {
 
         let is_renewed = self.renew(now);
         if is_renewed {
+            // Only the saved state has this number, because older guards require it.
             self.base_seq = ack.seq;
         }
         // The kernel timers must also follow a deadline that has moved to an earlier time.
@@ -101,7 +103,8 @@ impl<R: Rules> HostLease<R> {
     }
 
     /// R3, R15: extends the deadline to the latest time that a majority of the membership held covers, each voter up to the
-    /// send time of its newest acked heartbeat plus its grant. Returns whether the deadline moved.
+    /// send time of its newest acked heartbeat plus its grant. Returns whether the deadline or the timing has changed, so that
+    /// the timers must be armed again.
     pub(super) fn renew(&mut self, now: HostInstant) -> bool {
         let Some(until) = self.covered_until(now) else { return false };
 
@@ -138,6 +141,9 @@ impl<R: Rules> HostLease<R> {
     /// The time up to which one vote covers the lease; `None` if the send time of its heartbeat is no longer known.
     fn end_of_grant(&self, vote: &Vote, now: HostInstant) -> Option<HostInstant> {
         let sent = self.sends.get(vote.seq)?;
+
+        // R15: until an epoch is known, every vote is worth the session's TTL. A grant of an older epoch may be worth less
+        // than it states.
         let (epoch, grant_ms) = vote.grant.unwrap_or((Epoch(0), self.grant.ttl_ms));
         let worth_ms = self.held.map_or(self.grant.ttl_ms, |held| held.worth_ms::<R>(epoch, grant_ms));
         Some(R::lease_base(sent, now).plus_ms(worth_ms.into()))
@@ -152,7 +158,8 @@ impl<R: Rules> HostLease<R> {
         }
 
         let room_ms = u64::from(kill_budget_ms) + MARGIN_IN_HEARTBEATS * u64::from(heartbeat_ms);
-        if reached(now.plus_ms(room_ms), deadline) {
+        let lacks_room = reached(now.plus_ms(room_ms), deadline);
+        if lacks_room {
             return false;
         }
 

@@ -53,6 +53,14 @@ pub struct RestoreSource {
     pub wal_end: Option<WalEnd>,
 }
 
+impl RestoreSource {
+    /// A lineage in this cluster's repository.
+    #[must_use]
+    pub fn of(lineage: &Lineage, location: Location) -> Self {
+        Self { location, path: lineage.path.clone(), is_foreign: false, wal_end: lineage.wal_end.clone() }
+    }
+}
+
 /// The latest restore of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataRestore {

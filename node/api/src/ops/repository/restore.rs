@@ -193,12 +193,7 @@ fn plan(
     let copy = copy.map(|copy| state.spec_of_copy(&lineage.spec, copy)).transpose()?;
     copy.iter().try_for_each(|copy| foreign::check_secrets(state, copy))?;
 
-    let source = RestoreSource {
-        location,
-        path: lineage.path.clone(),
-        is_foreign: foreign.is_some(),
-        wal_end: lineage.wal_end.clone(),
-    };
+    let source = RestoreSource { is_foreign: foreign.is_some(), ..RestoreSource::of(lineage, location) };
     Ok(RestoreRequest::Start { source, to, accept_loss: start.accept_loss, copy: copy.map(Arc::new) })
 }
 

@@ -65,12 +65,7 @@ impl State {
             let was_wanted = service.wanted
                 || earlier_restore.is_some_and(|restore| restore.holds_service() && restore.starts_service);
 
-            let restore_source = RestoreSource {
-                location: repository.location.clone(),
-                path: lineage.path.clone(),
-                is_foreign: false,
-                wal_end: lineage.wal_end.clone(),
-            };
+            let restore_source = RestoreSource::of(lineage, repository.location.clone());
             let restore = DataRestore {
                 is_copy,
                 lacks_data: true,

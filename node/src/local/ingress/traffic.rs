@@ -6,8 +6,8 @@ use std::time::Duration;
 use muster_api::ingress_status::Traffic;
 use tokio::time::Instant;
 
-/// The period that the figures cover.
-const WINDOW: Duration = Duration::from_secs(30);
+/// The period that the figures cover. The usage history takes them as the counts of one of its periods.
+const WINDOW: Duration = Duration::from_millis(muster_view::usage::HISTORY_PERIOD_MS);
 /// A port fails if most of its latest requests have failed, which are those of at least this time and at least this many.
 const LATEST: (Duration, u64) = (Duration::from_secs(4), 10);
 /// That is reported once it has lasted this long, so that an ordinary failover is not.

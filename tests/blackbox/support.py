@@ -4,7 +4,6 @@ import contextlib
 import functools
 import os
 import random
-import re
 import shutil
 import signal
 import socket
@@ -25,7 +24,8 @@ BIN_DIR = Path(os.environ.get("MUSTER_BIN_DIR", TARGET_DIR / "debug")).resolve()
 NODE_MODULES = Path(os.environ.get("MUSTER_NODE_MODULES", TARGET_DIR / "blackbox/npm/node_modules")).resolve()
 # The commits of the releases that these tests run, oldest first.
 RELEASES: dict[str, str] = dict(
-    re.findall(r"(?m)^(\d\S*) (\w+) tested$", (REPOSITORY / "tests/releases.txt").read_text())
+    line.split()
+    for line in subprocess.check_output([REPOSITORY / ".ci/releases", "list", "tested"], text=True).splitlines()
 )
 LONG = os.environ.get("MUSTER_LONG") == "1"
 

@@ -48,13 +48,13 @@ impl Binaries {
             None if Path::new(DEFAULT_RELEASES).exists() => PathBuf::from(DEFAULT_RELEASES),
             None => return Ok(Vec::new()),
         };
-        let binaries = |commit| {
+        let binaries = |commit: String| {
             let release = dir.join(commit);
             let context = format!("the release in {}, which .ci/releases builds", release.display());
             let release = release.canonicalize().map_err(HarnessError::io(context))?;
             Ok(Self { muster: release.join("muster"), musterctl: release.join("musterctl") })
         };
-        tested_commits(include_str!("../../releases.txt")).map(binaries).collect()
+        tested_commits()?.into_iter().map(binaries).collect()
     }
 }
 
@@ -73,9 +73,11 @@ pub fn demote_spinning_inits() -> Result<(), HarnessError> {
 }
 
 /// Returns the commits of the tested releases, newest first.
-fn tested_commits(list: &str) -> impl Iterator<Item = &str> {
-    let lines = list.lines().rev().filter(|line| !line.starts_with('#'));
-    lines.filter_map(|line| line.strip_suffix(" tested")?.split_whitespace().nth(1))
+fn tested_commits() -> Result<Vec<String>, HarnessError> {
+    let program = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.ci/releases");
+    let listed = tool::run(program, &["list", "tested"])?.success()?;
+    let commits = listed.stdout.lines().rev().filter_map(|line| line.split_once(' '));
+    Ok(commits.map(|(_version, commit)| commit.to_owned()).collect())
 }
 
 /// The reason why real-process tests cannot run here, if any. It is computed once, because several stages may ask concurrently.
@@ -120,7 +122,8 @@ mod tests {
 
     #[test]
     fn tested_releases_are_listed_newest_first() {
-        let list = "# To be tested\n0.1.0 aa1\n0.2.0 bb2 tested\n0.3.0 cc3 tested\n";
-        assert_eq!(tested_commits(list).collect::<Vec<_>>(), ["cc3", "bb2"]);
+        let commits = tested_commits().unwrap();
+        assert!(commits.len() >= 3, "{commits:?}");
+        assert_eq!(commits.last().unwrap(), "4150770");
     }
 }

@@ -24,8 +24,9 @@ impl Candidate {
         for directory in [".ci", "deploy/packages", "tests", "target/bin"] {
             fs::create_dir_all(path(directory)).expect("a directory");
         }
-        let script = "deploy/packages/release";
-        symlink(repository().join(script), path(script)).expect("a link");
+        for script in ["deploy/packages/release", ".ci/releases", ".ci/env"] {
+            symlink(repository().join(script), path(script)).expect("a link");
+        }
         program(&path("deploy/packages/build"), BUILD);
         program(&path(".ci/long-forms"), "#!/bin/sh\n");
         program(&path("target/bin/dpkg"), "#!/bin/sh\necho amd64\n");

@@ -92,6 +92,15 @@ fn documented_limits_match_the_code() {
 }
 
 #[test]
+fn the_shutdown_script_and_the_cluster_agree_on_when_a_node_is_shutting_down() {
+    let read = |file: &str| fs::read_to_string(crate::repository().join(file)).expect(file);
+    let script = read("deploy/systemd/handoff");
+    let seconds = script.lines().find_map(|line| line.strip_prefix("soon=")).expect("the variable");
+    let expected = format!("Duration::from_secs({seconds})");
+    assert_eq!(definition(&read("node/core/src/state/node.rs"), "SHUTDOWN_TIME"), Some(expected.as_str()));
+}
+
+#[test]
 fn readable_values_equal_their_expressions() {
     let number = Value::Number;
     let millis = |millis| Value::Time(Duration::from_millis(millis));

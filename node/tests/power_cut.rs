@@ -27,6 +27,7 @@ use muster_cluster::raft::{
 };
 use muster_core::time::Timing;
 use muster_test_support::PATIENCE;
+use muster_test_support::wait::wait_for;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -269,15 +270,6 @@ fn is_stopped(pid: Pid) -> bool {
         // The state follows the program's name, which may itself contain anything.
         stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T'))
     })
-}
-
-fn wait_for(description: &str, mut is_so: impl FnMut() -> bool) {
-    let now = Instant::now;
-    let deadline = now() + PATIENCE;
-    while !is_so() {
-        assert!(now() < deadline, "still waiting: {description}");
-        std::thread::sleep(Duration::from_millis(2));
-    }
 }
 
 fn skip(reason: &str) {

@@ -9,22 +9,13 @@ use std::time::{Duration, Instant};
 use muster_core::spec::driver::{NOT_UP, UNFIT};
 use muster_runners::reload_socket::{self, Client};
 use muster_test_support::PATIENCE;
+use muster_test_support::wait::poll;
 use nix::sys::signal::{Signal, kill};
 
 /// A script with a file, `$FILE`, which executes `$MUSTER` in the end. In the file, `@FILE@` stands for its own path.
 struct Task {
     process: Child,
     folder: tempfile::TempDir,
-}
-
-fn until<T>(mut reached: impl FnMut() -> Option<T>) -> Option<T> {
-    let end = Instant::now() + PATIENCE;
-    loop {
-        match reached() {
-            None if Instant::now() < end => std::thread::sleep(Duration::from_millis(5)),
-            reached => return reached,
-        }
-    }
 }
 
 impl Task {
@@ -71,7 +62,7 @@ impl Task {
     }
 
     fn wait_for_output(&self, words: &str) {
-        assert!(until(|| self.log().find(words)).is_some(), "no '{words}' in: {}", self.log());
+        assert!(poll(|| self.log().find(words)).is_some(), "no '{words}' in: {}", self.log());
     }
 
     /// Requests a reload as the agent does; `None` if the process with that ID does not listen.
@@ -85,7 +76,7 @@ impl Task {
     }
 
     fn reload(&self) -> Result<(), String> {
-        until(|| self.reload_as(self.process.id().cast_signed())).expect("it listens")
+        poll(|| self.reload_as(self.process.id().cast_signed())).expect("it listens")
     }
 
     fn signal(&self, signal: Signal) {
@@ -93,7 +84,7 @@ impl Task {
     }
 
     fn end(&mut self) -> i32 {
-        until(|| self.process.try_wait().unwrap()).expect("it ends").code().unwrap()
+        poll(|| self.process.try_wait().unwrap()).expect("it ends").code().unwrap()
     }
 }
 

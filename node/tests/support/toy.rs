@@ -15,6 +15,7 @@ use muster_cluster::raft::{
 use muster_core::time::Timing;
 use muster_storage::log::EntryLog;
 use muster_test_support::PATIENCE;
+pub use muster_test_support::wait::until;
 use tokio::net::TcpListener;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
@@ -251,15 +252,6 @@ impl Node {
         drop(self.stop);
         drop(self.server.await);
         self.raft.shutdown().await;
-    }
-}
-
-/// Waits for something to become true.
-pub async fn until(description: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "still not so: {description}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 

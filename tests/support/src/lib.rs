@@ -9,6 +9,7 @@ mod metronome;
 mod moment;
 mod skips;
 mod stall;
+pub mod wait;
 
 use std::time::Duration;
 

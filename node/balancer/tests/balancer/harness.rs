@@ -5,13 +5,13 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
 use muster_balancer::control::Client;
 use muster_balancer::report::{Counters, Report};
 use muster_balancer::server::{Options, Server};
 use muster_balancer::table::{Admission, Backend, Port, Table, Version};
 use muster_test_support::PATIENCE;
+pub use muster_test_support::wait::wait_for;
 use socket2::{Domain, SockRef, Socket, Type};
 
 pub const PORT: u16 = 19_080;
@@ -19,17 +19,6 @@ pub const SESSION: u64 = 7;
 
 pub fn is_long() -> bool {
     std::env::var_os("MUSTER_LONG").is_some_and(|value| value == "1")
-}
-
-pub fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {
-    let pause = Duration::from_millis(5);
-    for _ in 0..PATIENCE.as_millis() / pause.as_millis() {
-        if condition() {
-            return;
-        }
-        thread::sleep(pause);
-    }
-    panic!("timed out waiting for {description}");
 }
 
 /// A loopback address that no other test uses.

@@ -111,17 +111,9 @@ pub fn last_stamp_ns(path: &Path) -> Option<u64> {
 }
 
 /// Waits until `reached` returns a value; fails with `description` on timeout.
-pub fn eventually<T>(description: &str, mut reached: impl FnMut() -> Option<T>) -> Result<T, Failed> {
-    let start = Instant::now();
-    loop {
-        if let Some(value) = reached() {
-            return Ok(value);
-        }
-        if start.elapsed() > PATIENCE {
-            return Err(format!("waited in vain until {description}").into());
-        }
-        std::thread::sleep(Duration::from_millis(2));
-    }
+pub fn eventually<T>(description: &str, reached: impl FnMut() -> Option<T>) -> Result<T, Failed> {
+    muster_test_support::wait::poll(reached)
+        .ok_or_else(|| format!("waited in vain until {description}").into())
 }
 
 /// Asserts that a process that must no longer run has exited. A failure is never repeated.

@@ -13,6 +13,7 @@ use muster_core::spec::{Check, HealthSpec, HostPath, Mode, OnQuorumLoss, Reload,
 use muster_core::state::slot::InstanceState;
 use muster_guard::protocol::{Binding, EnvText, ExitHow, Refusal};
 use muster_test_support::PATIENCE;
+use muster_test_support::wait::until;
 
 use self::cluster::{Cluster, NODE, service, slot, was_revoked, with_health};
 use self::fake_guard::FakeGuard;
@@ -88,16 +89,6 @@ impl World {
         until(state.as_str(), || self.cluster.placement(slot).is_some_and(|p| p.observed.state == state))
             .await;
     }
-}
-
-/// Waits for a condition, and panics on timeout.
-async fn until(awaited: &str, is_so: impl Fn() -> bool) {
-    let wait = async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    assert!(tokio::time::timeout(PATIENCE, wait).await.is_ok(), "not within {PATIENCE:?}: {awaited}");
 }
 
 #[tokio::test]

@@ -1,25 +1,11 @@
 //! Test helpers other than the agent.
 
 use super::*;
+pub use muster_test_support::wait::found;
 
 /// Waits for a condition, and fails on timeout.
 pub async fn until(description: &str, mut is_so: impl AsyncFnMut() -> bool) {
     found(description, async || is_so().await.then_some(())).await;
-}
-
-/// Polls until `look` returns a value, and fails on timeout.
-pub async fn found<T>(description: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let wait = async {
-        loop {
-            match look().await {
-                Some(seen) => return seen,
-                None => tokio::time::sleep(Duration::from_millis(5)).await,
-            }
-        }
-    };
-    tokio::time::timeout(PATIENCE, wait)
-        .await
-        .unwrap_or_else(|_| panic!("waited in vain until {description}"))
 }
 
 /// Changes the membership, and repeats the request after a retryable refusal.

@@ -33,15 +33,9 @@ pub fn enter_network() -> bool {
     is_possible
 }
 
-pub fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
-    let begin = clock::monotonic();
-    loop {
-        if let Some(value) = attempt() {
-            return value;
-        }
-        assert!(begin.elapsed() < PATIENCE);
-        std::thread::sleep(Duration::from_millis(2));
-    }
+#[track_caller]
+pub fn eventually<T>(attempt: impl FnMut() -> Option<T>) -> T {
+    muster_test_support::wait::poll(attempt).expect("an attempt that succeeds in time")
 }
 
 fn ignore(_message: &str) {}

@@ -36,8 +36,11 @@ impl Process {
     /// # Errors
     /// If the lookup fails, for example for lack of descriptors or memory. The process may still be running.
     pub(crate) fn read(pid: Pid) -> io::Result<Option<Self>> {
-        let stat = unless_hidden(std::fs::read_to_string(format!("/proc/{pid}/stat")))?;
-        stat.map(|stat| Self::parse(pid, &stat).ok_or(io::ErrorKind::InvalidData.into())).transpose()
+        let Some(stat) = unless_hidden(std::fs::read(format!("/proc/{pid}/stat")))? else { return Ok(None) };
+
+        // The kernel cuts the name of a process after 15 bytes, also in the middle of a character.
+        let process = Self::parse(pid, &String::from_utf8_lossy(&stat));
+        process.map(Some).ok_or(io::ErrorKind::InvalidData.into())
     }
 
     /// Looks up a process that is known to exist.
@@ -177,6 +180,14 @@ mod tests {
         without_descriptors(|| me.try_to_end().is_err());
         without_descriptors(|| Process::read(me.pid()).is_err() && Process::all().is_err());
         without_descriptors(|| !crate::stray::kill_descendants(&[]));
+    }
+
+    #[test]
+    fn a_name_that_is_not_utf_8_does_not_hide_a_process() {
+        apart(|| {
+            nix::sys::prctl::set_name(c"cut \xc3").unwrap();
+            assert!(Process::read(nix::unistd::getpid()).unwrap().is_some());
+        });
     }
 
     #[test]

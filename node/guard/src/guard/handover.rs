@@ -245,8 +245,9 @@ impl Guard {
         self.packet_filter = Some(PacketFilter::load());
         reaping::let_children_release_themselves();
         self.check_shims();
-        // Only the failure of the exec is reported.
-        let _listens = self.listen_to_signals();
+        if let Err(error) = self.listen_to_signals() {
+            report!("cannot receive signals after the failed upgrade; restart the guard: {error}");
+        }
         failure
     }
 

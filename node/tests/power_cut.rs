@@ -18,7 +18,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio, Termination};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use muster_cluster::raft::{
@@ -26,7 +26,6 @@ use muster_cluster::raft::{
     RecordWriter, Replica, Reply, SnapshotError, VoterGate,
 };
 use muster_core::time::Timing;
-use muster_test_support::PATIENCE;
 use muster_test_support::wait::wait_for;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -4,7 +4,6 @@
 #![allow(clippy::disallowed_methods, reason = "the tests are about the program")]
 
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
 
 use muster_core::spec::driver::{NOT_UP, UNFIT};
 use muster_runners::reload_socket::{self, Client};

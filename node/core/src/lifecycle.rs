@@ -20,7 +20,7 @@ use crate::spec::{OnTaskFailure, Restart, ServiceSpec};
 use crate::state::slot::InstanceState;
 pub use order::{Order, is_holder};
 pub(crate) use step::restarts_in_old_message;
-pub use task::{Exit, TaskState};
+pub use task::{Exit, TaskState, describe_exit, describe_unhealthy};
 
 /// The desired state of an instance.
 #[derive(Clone, Copy, Debug)]
@@ -347,7 +347,7 @@ impl Instance {
         // A task that must not be restarted is only reported as unhealthy.
         let may_restart = spec.tasks.get(task).is_none_or(|task| task.restart != Restart::Never);
         if !healthy && may_restart && !self.outdated.contains(&task) {
-            let message = format!("task {} is unhealthy", task_name(spec, task));
+            let message = describe_unhealthy(&task_name(spec, task));
             self.failed(task, true, message, spec, now);
         }
     }
@@ -370,7 +370,7 @@ impl Instance {
 
         self.notes.remove(&task);
         let restart = spec.tasks.get(task).map_or(Restart::Always, |task| task.restart);
-        let message = format!("task {} {exit}", task_name(spec, task));
+        let message = describe_exit(&task_name(spec, task), exit);
 
         if let Some(well) = exit.is_over(restart) {
             self.change(task, |_| TaskState::Over { well });

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::{Action, Desired, Instance, Order, Report, TaskFailure, TaskState, is_holder};
+use super::{
+    Action, Desired, Instance, Order, Report, TaskFailure, TaskState, describe_unhealthy, is_holder,
+};
 use crate::backoff::Backoff;
 use crate::spec::{Restart, RestartPolicy, ServiceSpec};
 use crate::state::slot::InstanceState;
@@ -151,28 +153,26 @@ impl Step<'_> {
     /// The needs of a task that is not up, although its dependencies are.
     fn bring_up(&self, task: usize) -> Vec<Need> {
         let spec = &self.spec.tasks[task];
-        let (state, condition) = match self.instance.tasks[task] {
+        let (state, description) = match self.instance.tasks[task] {
             // The tasks that depend on it are stopped first, and so does the task itself if it was being stopped.
             TaskState::Stopped | TaskState::Stopping { .. } => {
                 let stops = self.stop(|other| other == task || self.order.depends(other, task));
                 return if stops.is_empty() { vec![Need::Act(Action::StartTask(task))] } else { stops };
             }
-            TaskState::Running { .. } if spec.restart == Restart::Once => {
-                (InstanceState::Starting, Some("must finish before the other tasks start"))
-            }
+            TaskState::Running { .. } if spec.restart == Restart::Once => (
+                InstanceState::Starting,
+                Some(format!("task {} must finish before the other tasks start", spec.name)),
+            ),
             // In these two states the task is not restarted. The tasks that depend on it keep running, but none of them is
             // started.
             TaskState::Running { healthy: Some(false) } if spec.restart == Restart::Never => {
-                (InstanceState::Unhealthy, Some("is unhealthy"))
+                (InstanceState::Unhealthy, Some(describe_unhealthy(&spec.name)))
             }
-            TaskState::Over { .. } => (InstanceState::Failed, Some("has failed")),
+            TaskState::Over { .. } => (InstanceState::Failed, Some(format!("task {} has failed", spec.name))),
             TaskState::Starting | TaskState::Running { .. } => (InstanceState::Starting, None),
         };
 
-        let message = match self.instance.notes.get(&task) {
-            Some(note) => Some(note.clone()),
-            None => condition.map(|condition| format!("task {} {condition}", spec.name)),
-        };
+        let message = self.instance.notes.get(&task).cloned().or(description);
         vec![Need::Wait { state, message, until: None }]
     }
 

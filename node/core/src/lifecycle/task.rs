@@ -69,3 +69,13 @@ impl std::fmt::Display for Exit {
         }
     }
 }
+
+/// The beginning of a message about a task's exit. The host finds it in the message to add details.
+pub fn describe_exit(task: &impl std::fmt::Display, exit: &Exit) -> String {
+    format!("task {task} {exit}")
+}
+
+/// The beginning of a message about a failed health check. The host finds it in the message to add the check's output.
+pub fn describe_unhealthy(task: &impl std::fmt::Display) -> String {
+    format!("task {task} is unhealthy")
+}

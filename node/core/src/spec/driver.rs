@@ -32,6 +32,8 @@ use vip::VipSpec;
 pub const UNFIT: i32 = 240;
 /// Exit status: the task did not start.
 pub const NOT_UP: i32 = 241;
+/// How the description of an exit status refers to the task's log. The host replaces everything from here on by the logged cause.
+pub const LOG_REFERENCE: &str = "'musterctl service logs'";
 
 /// The health check of tasks that signal their own readiness, after which later tasks may start.
 static IS_READY: HealthSpec = HealthSpec {

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::DriverTable;
+use super::LOG_REFERENCE;
 use crate::id::SecretName;
 use crate::spec::file::TaskEntry;
 use crate::spec::file::read::{DEFAULT_HEALTH_FAILURES, DEFAULT_HEALTH_INTERVAL, DEFAULT_HEALTH_TIMEOUT};
@@ -225,8 +226,8 @@ impl DriverTable for ContainerSpec {
             }),
             PODMAN_SILENT => Some(silent("podman")),
             DOCKER_SILENT => Some(silent("Docker")),
-            REFUSED => Some("the container engine rejected it; see 'musterctl service logs' for the reason".to_owned()),
-            NOT_PREPARED => Some("its container could not be set up; see 'musterctl service logs' for the reason".to_owned()),
+            REFUSED => Some(format!("the container engine rejected it; see {LOG_REFERENCE} for the reason")),
+            NOT_PREPARED => Some(format!("its container could not be set up; see {LOG_REFERENCE} for the reason")),
             NO_IMAGE => Some(format!("its host has no image {}", self.image)),
             NO_RUNTIME => Some(
                 "Docker on its host has no runtime named 'muster'; add it to /etc/docker/daemon.json".to_owned(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DriverTable, NOT_UP};
+use super::{DriverTable, LOG_REFERENCE, NOT_UP};
 use crate::id::SecretName;
 use crate::spec::file::TaskEntry;
 use crate::spec::validate::SpecError;
@@ -116,7 +116,7 @@ impl DriverTable for ExecSpec {
 
     fn meaning(&self, status: i32) -> Option<String> {
         (self.sandbox.is_some() && status == NOT_UP)
-            .then(|| format!("exited with status {NOT_UP}; see 'musterctl service logs' for the reason"))
+            .then(|| format!("exited with status {NOT_UP}; see {LOG_REFERENCE} for the reason"))
     }
 
     fn secrets(&self) -> Vec<&SecretName> {

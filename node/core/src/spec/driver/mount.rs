@@ -2,6 +2,7 @@
 //! declare it, so it is neither written to files nor sent over the wire.
 
 use super::DriverTable;
+use super::LOG_REFERENCE;
 use crate::spec::file::TaskEntry;
 use crate::spec::file::read::{DEFAULT_HEALTH_FAILURES, DEFAULT_HEALTH_INTERVAL, DEFAULT_HEALTH_TIMEOUT};
 use crate::spec::mount::Mount;
@@ -99,9 +100,7 @@ impl Obstacle {
                     .to_owned()
             }
             Self::Refused => {
-                format!(
-                    "cannot mount {device} at {path} as {kind}; see 'musterctl service logs' for the reason"
-                )
+                format!("cannot mount {device} at {path} as {kind}; see {LOG_REFERENCE} for the reason")
             }
         }
     }
@@ -136,7 +135,7 @@ impl DriverTable for HeldMount {
             // The agent replaces the reference to the log by the holder's last error.
             let name = device.as_str();
             return (status != 0).then(|| {
-                format!("cannot mount volume {name} at {path}; see 'musterctl service logs' for the reason")
+                format!("cannot mount volume {name} at {path}; see {LOG_REFERENCE} for the reason")
             });
         }
         let obstacle = Obstacle::ALL.into_iter().find(|obstacle| obstacle.status() == status)?;

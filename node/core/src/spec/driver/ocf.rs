@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use self::parameter::Parameter;
-use super::{DriverTable, NOT_UP, UNFIT};
+use super::{DriverTable, LOG_REFERENCE, NOT_UP, UNFIT};
 use crate::spec::duration::Time;
 use crate::spec::file::TaskEntry;
 use crate::spec::file::read::{
@@ -232,6 +232,6 @@ impl DriverTable for OcfSpec {
             NOT_UP => "did not start",
             _ => return None,
         };
-        Some(format!("{} {why}; see 'musterctl service logs' for the reason", self.agent))
+        Some(format!("{} {why}; see {LOG_REFERENCE} for the reason", self.agent))
     }
 }

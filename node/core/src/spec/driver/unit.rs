@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use super::{DriverTable, NOT_UP, UNFIT};
+use super::{DriverTable, LOG_REFERENCE, NOT_UP, UNFIT};
 use crate::spec::file::TaskEntry;
 use crate::spec::file::read::{
     DEFAULT_HEALTH_FAILURES, DEFAULT_HEALTH_INTERVAL, DEFAULT_HEALTH_TIMEOUT, missing,
@@ -178,6 +178,6 @@ impl DriverTable for UnitSpec {
             NOT_UP => "did not start",
             _ => return None,
         };
-        Some(format!("{} {why}; see 'musterctl service logs' for the reason", self.name))
+        Some(format!("{} {why}; see {LOG_REFERENCE} for the reason", self.name))
     }
 }

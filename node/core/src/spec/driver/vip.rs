@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use super::DriverTable;
+use super::LOG_REFERENCE;
 use crate::spec::file::TaskEntry;
 use crate::spec::file::read::missing;
 use crate::spec::file::table::table;
@@ -245,7 +246,7 @@ impl DriverTable for VipSpec {
         let interface = self.interface.clone().unwrap_or_else(|| format!("the interface of {address}"));
         match status {
             TAKEN => Some(format!(
-                "another machine has {address}; see 'musterctl service logs' for which one; if the network answers on \
+                "another machine has {address}; see {LOG_REFERENCE} for which one; if the network answers on \
                  behalf of a failed host, set conflict_check = false"
             )),
             DOWN => Some(format!("{interface} is down")),
@@ -264,7 +265,7 @@ impl DriverTable for VipSpec {
                 None => format!("the host is not on a network that contains {address}"),
             }),
             OWN => Some(format!(
-                "{address} is already configured on the host; use a free address ('musterctl service logs' shows the \
+                "{address} is already configured on the host; use a free address ({LOG_REFERENCE} shows the \
                  interface)"
             )),
             _ => None,

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::id::{Generation, Revision, ServiceName, TaskName};
-use muster_core::lifecycle::{Exit, Instance as Cycle, TaskEvent, TaskState};
+use muster_core::lifecycle::{
+    Exit, Instance as Cycle, TaskEvent, TaskState, describe_exit, describe_unhealthy,
+};
 use muster_core::spec::{Driver, ExecSpec, Mode, Restart, ServiceSpec, TaskSpec};
 use muster_core::state::image::repository_and_tag;
 use muster_guard::protocol::{self as guard, ExitHow, TaskReport};
@@ -424,18 +426,18 @@ impl Life {
     pub fn detailed(&self, mut message: String) -> String {
         for (spec, known) in self.spec.tasks.iter().zip(&self.tasks) {
             if let Some((bare, explained)) = &known.explained {
-                let failure = |why: &str| format!("task {} {}", spec.name, Exit::NotStarted(why.to_owned()));
+                let failure = |why: &str| describe_exit(&spec.name, &Exit::NotStarted(why.to_owned()));
                 message = message.replace(&failure(bare), &failure(explained));
             }
 
             if known.out_of_memory
                 && let Some(how) = known.how
             {
-                let exit = format!("task {} {}", spec.name, exit_of(how));
+                let exit = describe_exit(&spec.name, &exit_of(how));
                 message = message.replace(&exit, &format!("{exit} (out of memory)"));
             }
 
-            let judgement = format!("task {} is unhealthy", spec.name);
+            let judgement = describe_unhealthy(&spec.name);
             if let Some(why) = &known.unhealthy
                 && let Some(rest) = message.strip_prefix(&judgement)
             {

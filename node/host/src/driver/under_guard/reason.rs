@@ -9,14 +9,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::StreamExt;
+use muster_core::spec::driver::LOG_REFERENCE;
 use muster_guard::protocol::EnvText;
 use muster_runners::foreground::NOT_UP_CONTEXT;
 
 use crate::driver::{SecretValues, TaskId};
 use crate::task_logs::{LogQuery, Past, read_logs};
 
-/// How the description of an exit status refers to the log. Everything from here on is replaced by the cause.
-const POINTER: &str = "'musterctl service logs'";
 /// The prefix of the last line that `muster` writes when it fails.
 const ERROR: &str = "error: ";
 /// Contexts that only repeat that the start failed.
@@ -45,7 +44,7 @@ const PRIVATE_SETTINGS: [&str; 3] = ["Environment=", "SetCredential", "Exec"];
 /// Whether this description of an exit status leaves the cause to the log.
 #[must_use]
 pub fn is_in_log(description: &str) -> bool {
-    description.contains(POINTER)
+    description.contains(LOG_REFERENCE)
 }
 
 /// The description with the cause in place of its reference to the log; `None` if the log has no cause.
@@ -72,7 +71,7 @@ pub(super) async fn explain(
 }
 
 fn explained(description: &str, lines: &[String], secrets: &[&str]) -> Option<String> {
-    let summary = description.split_once(POINTER)?.0;
+    let summary = description.split_once(LOG_REFERENCE)?.0;
     let summary = summary.strip_suffix(" see ").unwrap_or(summary).trim_end_matches([':', ';', '(', ' ']);
     let (before, error) = lines.split_at(lines.iter().rposition(|line| line.starts_with(ERROR))?);
     let error = error.join(" ");
@@ -138,13 +137,15 @@ mod tests {
 
     fn message_for(summary: &str, log: &str) -> Option<String> {
         let lines: Vec<String> = log.lines().map(str::to_owned).collect();
-        explained(&format!("{summary}: {POINTER} tells why"), &lines, &[])
+        explained(&format!("{summary}: {LOG_REFERENCE} tells why"), &lines, &[])
     }
 
     #[test]
     fn log_reference_is_removed_with_its_lead_in() {
         let log = ["error: port in use".to_owned()];
-        for reference in [format!("; see {POINTER} for the reason"), format!(" ({POINTER} shows why)")] {
+        for reference in
+            [format!("; see {LOG_REFERENCE} for the reason"), format!(" ({LOG_REFERENCE} shows why)")]
+        {
             let text = explained(&format!("rejected{reference}"), &log, &[]);
             assert_eq!(text.unwrap(), "rejected: port in use");
         }
@@ -158,7 +159,7 @@ mod tests {
             message_for("a can't be run", "error: a can't be run: Type=dbus").unwrap(),
             "a can't be run: Type=dbus"
         );
-        let repeated = format!("error: no mount: {POINTER} tells why: Invalid argument");
+        let repeated = format!("error: no mount: {LOG_REFERENCE} tells why: Invalid argument");
         assert_eq!(message_for("no mount", &repeated).unwrap(), "no mount: Invalid argument");
         assert_eq!(message_for("refused", "output of the program"), None);
     }
@@ -180,7 +181,7 @@ mod tests {
     #[test]
     fn a_cause_has_none_of_the_secrets_of_the_task() {
         let log = ["ocf-exit-reason:bad word 'hunter2'".to_owned(), "error: start failed".to_owned()];
-        let text = explained(&format!("no start: {POINTER} tells why"), &log, &["hunter2 x"]);
+        let text = explained(&format!("no start: {LOG_REFERENCE} tells why"), &log, &["hunter2 x"]);
         assert_eq!(text.unwrap(), "no start: start failed: bad word '***'");
     }
 

@@ -41,7 +41,7 @@ pub const LEASE_VARIABLE: &str = "MUSTER_LEASE_TTL_MS";
 /// Set if the address is in front of other services, whose requests are short. A graceful stop then lets them finish.
 pub const FRONT_VARIABLE: &str = "MUSTER_FRONT_ADDRESS";
 /// The limit of that wait. The agent has already waited for a moment without connections, so only the newest are left.
-const LAST_REQUESTS: Duration = Duration::from_millis(500);
+pub const LAST_REQUESTS: Duration = Duration::from_millis(500);
 
 /// The signal of a graceful stop.
 const STOP: Signal = Signal::SIGTERM;

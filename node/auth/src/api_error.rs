@@ -49,7 +49,7 @@ pub enum ApiError {
     /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// This version does not have the gRPC method. It shares the code of [`Self::Invalid`].
+    /// This version does not have the gRPC method. It shares the code of [`Self::Invalid`]. Clients of 0.5.0 and older match the text.
     #[error("there is no method {0}")]
     UnknownMethod(String),
     /// The service spec needs a feature that all agents now support, but whose feature level is not active yet.
@@ -115,7 +115,7 @@ pub enum ApiError {
     /// Another agent could not be reached.
     #[error("node {node} could not be reached: {why}")]
     Unreachable { node: String, why: String },
-    /// The caller may not do this.
+    /// The caller may not do this. Clients of 0.5.0 and older match the beginning of the text.
     #[error("permission denied for {caller}: this operation requires {needs}")]
     NotAllowed {
         /// The caller.

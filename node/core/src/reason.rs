@@ -28,7 +28,8 @@ impl Cause {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reason {
     pub cause: Cause,
-    /// For display only, so that it can be reworded.
+    /// This version only displays it. Programs of 0.5.0 and older derive the cause from it, so the texts of all causes but
+    /// [`Cause::Other`] must stay while those versions are supported.
     pub text: Cow<'static, str>,
 }
 

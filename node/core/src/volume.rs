@@ -307,7 +307,7 @@ pub enum Denied {
     /// V3: the sender's own copy is stale.
     #[error("the copy on this node is not current")]
     NotCurrent,
-    /// V3: `when_alone = "wait"`.
+    /// V3: `when_alone = "wait"`. Agents recognise this refusal by its text, so it must not be reworded.
     #[error("writes wait for the other copy, because of when_alone = \"wait\"")]
     Waits,
     /// V8.

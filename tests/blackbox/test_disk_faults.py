@@ -39,6 +39,16 @@ def site():
             mounts.close()
 
 
+@pytest.fixture(autouse=True)
+def separate_faults(site):
+    """Waits for a whole write probe. Without one between them, the faults of two tests are one lasting fault."""
+    primary, *_ = site.settle()
+    file = primary.disks / "data/db.muster/write-test"
+    for _ in range(2):
+        before = file.stat().st_mtime_ns
+        wait_for(lambda before=before: file.stat().st_mtime_ns != before, "a write probe")
+
+
 @contextlib.contextmanager
 def frozen(hosts, name):
     with contextlib.ExitStack() as stack:

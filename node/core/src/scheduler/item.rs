@@ -289,7 +289,7 @@ pub(super) fn difference(before: &State, after: &State, now: Timestamp, budget: 
     items
 }
 
-/// What has happened to the instance of a slot.
+/// The change of a slot's instance.
 enum Change<'a> {
     /// It should run, and no node takes it.
     Unplaced,

@@ -172,7 +172,7 @@ impl SessionBackoff {
     }
 }
 
-/// What the keeper remembers from one step to the next.
+/// The state of the session loop between two steps.
 struct Progress {
     /// The timeout of the next wait for the local state.
     patience: Duration,

@@ -36,9 +36,9 @@ pub(super) async fn watch(
         let Ok(Reply::Tasks(reports)) = guard.call(Request::ListTasks, ANSWER_TIME).await else { continue };
 
         let declared = state.borrow().clone();
-        for mend in reports.iter().filter_map(|report| declared_since(&declared, report)) {
+        for request in reports.iter().filter_map(|report| declared_since(&declared, report)) {
             // It is sent again for as long as the clean-up fails.
-            let _answered = guard.call(mend, ANSWER_TIME).await;
+            let _answered = guard.call(request, ANSWER_TIME).await;
         }
 
         let unclean = unclean_slots(reports);

@@ -182,7 +182,7 @@ impl Order {
         };
         handler::remove_host_name(service)?;
 
-        // Each decision observes DRBD anew, so the second one sees the result of the disconnection.
+        // Each decision observes DRBD again, so the second one sees the result of the disconnection.
         let decide = || {
             let seen = record.observe_now()?;
             Ok(promotion::<Sound>(&resource.directive, &seen, Generation(self.generation)))

@@ -484,8 +484,10 @@ impl Init {
 
     /// Whether the kill time from the timer page has passed. Always false for a task that is not bound to the lease.
     fn lease_is_over(&self) -> bool {
+        // The clock comes first. In the other order, a renewal during a stall between the two reads would be missed.
+        let now_ns = clock::now().boottime_ns;
         let kill_at_ns = self.timer.as_ref().and_then(TimerView::init_kills_at_ns);
-        kill_at_ns.is_some_and(|kill_at_ns| kill_at_ns <= clock::now().boottime_ns)
+        kill_at_ns.is_some_and(|kill_at_ns| kill_at_ns <= now_ns)
     }
 
     /// Handles one message from the guard. Returns the reason if the task must be killed immediately.

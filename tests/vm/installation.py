@@ -97,6 +97,11 @@ def passed(step: str) -> None:
     print(f"{time.strftime('%T')} {step}", flush=True)
 
 
+def longest_gap(times: Sequence[float]) -> float:
+    """Returns the longest interval between these times."""
+    return max(later - earlier for earlier, later in itertools.pairwise(sorted(times)))
+
+
 def install(guest: Guest, package: Path) -> str:
     """Installs a package without a terminal, so that a question is an error. Returns all output."""
     guest.write("/tmp/muster.deb", package.read_bytes())

@@ -1,18 +1,15 @@
 """From the operator's computer, the previous release is upgraded, backed up, rebooted, and rebuilt on new hosts."""
 
 import contextlib
-import itertools
-import json
-import subprocess
 import time
 from datetime import datetime
 
 import packages
 from client import Client
-from cluster import environment
-from installation import PAUSE, Requests, get, passed, sql
+from installation import PAUSE, Requests, get, longest_gap, passed, sql
 from ledger import Ledger, service_file
-from machines import HARNESS_IP, NAMESPACE, TIMEOUT, Guest, in_parallel, wait_for
+from machines import HARNESS_IP, NAMESPACE, Guest, in_parallel, wait_for
+from remote import STEP_LIMIT, admit, backups, operate, wait_for_tested_backups
 from s3_store import BUCKET, REGION, S3Store
 from shop import DATABASE, GREETING, HOST, assert_no_row_is_lost, deploy_shop, inserting, lost_rows, primary_of
 from ssh_hosts import Operator
@@ -33,49 +30,12 @@ restore_command = "{PGBACKREST} archive-get %f %p"
 RECOVERY_POINT_LIMIT = 60 + 60
 # Seconds by which a guest's clock may differ from this machine's.
 CLOCK_SKEW = 2
-# Seconds for a step in which the guests take turns.
-STEP_LIMIT = 6 * TIMEOUT
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 
 
 def read_route(guest, _=None):
     assert get(guest, 80, HOST) == GREETING
     return True
-
-
-def admit(operator, cluster):
-    """Starts sshd on the guests, and exchanges keys with the operator."""
-
-    def start_sshd(guest):
-        guest.write("/root/.ssh/authorized_keys", operator.key.with_suffix(".pub").read_text())
-        # PAM would slow down each login.
-        guest.write("/etc/ssh/sshd_config.d/vm.conf", "UsePAM no\n")
-        guest.run("systemctl enable --now ssh")
-        return f"{guest.ip} {guest.run('cat /etc/ssh/ssh_host_ed25519_key.pub')}"
-
-    operator.known_hosts.write_text("".join(in_parallel(start_sshd, cluster.guests)))
-
-
-def operate(operator, *arguments, input=""):
-    """Runs a command with its progress on the terminal."""
-    command = operator.command("--yes", "--timeout", f"{STEP_LIMIT:g}s", *arguments)
-    passed(f"musterctl {' '.join(map(str, arguments))}")
-    variables = environment() | operator.variables
-    subprocess.run(command, input=input, text=True, env=variables, timeout=STEP_LIMIT, check=True)
-
-
-def backups(operator):
-    output = operator.run("-o", "json", "--timeout", f"{TIMEOUT:g}s", "backup", "status").stdout
-    return {row["service"]: row for row in json.loads(output)["services"]}
-
-
-def wait_for_tested_backups(operator):
-    def are_tested():
-        rows = backups(operator)
-        assert rows["db"]["condition"] == rows["ledger"]["condition"] == "ok", rows
-        return True
-
-    wait_for(are_tested, "tested backups", STEP_LIMIT)
 
 
 def deploy(cluster, store):
@@ -101,10 +61,6 @@ def deploy(cluster, store):
     deploy_shop(cluster, DATABASE + OWN_ARCHIVE, on_primary=f"{pgbackrest} stanza-create")
     primary_of(cluster).run(f"{pgbackrest} backup --start-fast --archive-timeout=180")
     cluster.apply(ADDRESS + service_file())
-
-
-def longest_gap(times):
-    return max(later - earlier for earlier, later in itertools.pairwise(sorted(times)))
 
 
 class Load:
@@ -177,12 +133,12 @@ def test_the_previous_release_is_upgraded_backed_up_and_rebuilt(cluster, tmp_pat
                 operate(operator, *store.enable_arguments(kit, "muster"))
                 assert backups(operator)["db"]["condition"] == "external"
                 operate(operator, "service", "apply", "-f", "-", input=DATABASE)
-                wait_for_tested_backups(operator)
+                wait_for_tested_backups(operator, "db", "ledger")
             route_failures = pages.failures.copy()
 
             with load.step("the reboot of all hosts"):
                 reboot_all(cluster)
-            wait_for_tested_backups(operator)
+            wait_for_tested_backups(operator, "db", "ledger")
             promised = datetime.fromisoformat(backups(operator)["db"]["restorable"]["until"]).timestamp()
             in_parallel(Guest.power_off, cluster.guests)
             destroyed = time.time()
@@ -204,7 +160,7 @@ def test_the_previous_release_is_upgraded_backed_up_and_rebuilt(cluster, tmp_pat
         [lost] = wait_for(lambda: [load.lost_files()], "the ledger")
         passed(f"volume: {len(lost)} of {len(files.acknowledged)} writes lost, those since its backup")
         assert all(each.time > before_backup for each in lost)
-        wait_for_tested_backups(operator)
+        wait_for_tested_backups(operator, "db", "ledger")
         cluster.wait_healthy()
     # This comes last, so that such a run still prints all figures.
     assert not upgrade_failures + route_failures

@@ -1,7 +1,6 @@
 """The Debian packages of the previous release and of the present programs."""
 
 import os
-import re
 import shutil
 import subprocess
 import tempfile
@@ -11,7 +10,7 @@ from image import CACHE
 from support import RELEASES, REPOSITORY, binary, released_program
 
 # The newest release with a lower feature level.
-RELEASE = RELEASES["0.4.0"]
+RELEASE = RELEASES["0.5.0"]
 
 
 def old_package() -> Path:
@@ -24,11 +23,14 @@ def old_package() -> Path:
             archive = subprocess.check_output(["git", "-C", REPOSITORY, "archive", RELEASE])
             subprocess.run(["tar", "-C", source, "-x"], input=archive, check=True)
             script = Path(source, "deploy/packages/build")
-            # The .rpm is not needed.
-            script.write_text(re.sub(r".*generate-rpm.*\n", "", script.read_text()))
-            subprocess.run([script], env=variables, stdout=subprocess.DEVNULL, check=True)
+            subprocess.run([script, "deb"], env=variables, stdout=subprocess.DEVNULL, check=True)
             next(Path(source, "target/packages").glob("*.deb")).rename(package)
     return package
+
+
+def old_file(path: str) -> str:
+    """Returns a file of the previous release's source."""
+    return subprocess.check_output(["git", "-C", REPOSITORY, "show", f"{RELEASE}:{path}"], text=True)
 
 
 def new_package(directory: Path) -> Path:

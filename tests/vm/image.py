@@ -15,7 +15,7 @@ CACHE = Path(os.environ.get("VM_CACHE", "/var/tmp/muster-vm-image"))
 PACKAGES = [
     "systemd systemd-sysv udev dbus kmod iproute2 procps busybox-static python3 curl linux-image-amd64",
     "drbd-utils lvm2 e2fsprogs xfsprogs sqlite3 restic pgbackrest",
-    "openssh-server ca-certificates postgresql-15 haproxy",
+    "openssh-server ca-certificates postgresql-15 haproxy redis-server",
     "podman crun docker.io iptables",
     "pacemaker pacemaker-cli-utils corosync resource-agents psmisc",
 ]

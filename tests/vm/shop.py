@@ -75,10 +75,13 @@ def deploy_shop(cluster: Installation, database: str = DATABASE, on_primary: str
 
 def primary_of(cluster: Installation) -> Guest:
     """Returns the host of the database's primary."""
-    [primary] = wait_for(
-        lambda: [each for each in cluster.guests if each.run(PSQL, "SELECT pg_is_in_recovery()").strip() == "f"],
-        "a primary",
-    )
+
+    def is_primary(guest: Guest) -> bool:
+        # The query fails on a guest without an instance.
+        _, answer, _ = guest.execute(PSQL, "SELECT pg_is_in_recovery()")
+        return answer.strip() == "f"
+
+    [primary] = wait_for(lambda: list(filter(is_primary, cluster.guests)), "a primary")
     return primary
 
 

@@ -10,7 +10,7 @@ import shlex
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from subprocess import PIPE, STDOUT
 from typing import Self
@@ -28,6 +28,8 @@ PASSWORD = "password of the shop"
 REQUEST_TIMEOUT = 60
 # Seconds between two requests of a client.
 PAUSE = 1
+# Seconds by which a guest's clock may differ from this machine's.
+CLOCK_SKEW = 2
 PREPARE = """
     mkdir /srv/ledger
     # Without package lists, apt-get starts much sooner.
@@ -206,3 +208,21 @@ class Requests:
             return True
 
         wait_for(have_succeeded, "successful requests")
+
+
+@contextlib.contextmanager
+def measured(step: str, clients: Mapping[str, Requests]) -> Iterator[list[str]]:
+    """Prints the effect of a step on each client. Yields a list, which has their failures after the step."""
+    start = time.time()
+    earlier = {kind: len(client.failures) for kind, client in clients.items()}
+    all_failures: list[str] = []
+    yield all_failures
+
+    passed(f"{step} took {time.time() - start:.0f} s")
+    for kind, client in clients.items():
+        times = [each for each in client.times.copy().values() if each > start]
+        failures = client.failures[earlier[kind] :]
+        all_failures += failures
+        total = len(times) + len(failures)
+        gap = longest_gap([start, *times])
+        passed(f"{kind}: {len(failures)} of {total} requests failed, longest gap {gap:.1f} s {set(failures) or ''}")

@@ -15,7 +15,7 @@ from redis.retry import Retry
 
 import packages
 from client import Client
-from installation import PAUSE, REQUEST_TIMEOUT, Requests, get, longest_gap, passed, sql
+from installation import CLOCK_SKEW, PAUSE, REQUEST_TIMEOUT, Requests, get, measured, passed, sql
 from ledger import Ledger, service_file
 from machines import HARNESS_IP, NAMESPACE, Guest, in_parallel, wait_for
 from remote import STEP_LIMIT, admit, operate, wait_for_tested_backups
@@ -23,8 +23,6 @@ from s3_store import S3Store
 from shop import DATABASE, deploy_shop, inserting, read_page
 from ssh_hosts import Operator
 
-# Seconds by which a guest's clock may differ from this machine's.
-CLOCK_SKEW = 2
 # The clients use this guest, which never fails.
 FRONT = Guest(1)
 REDIS_PORT = 16379
@@ -208,20 +206,9 @@ class Load:
     @contextlib.contextmanager
     def step(self, name):
         """Prints the effect of a step on each client, and asserts that it loses no write. Yields the failures."""
-        start = time.time()
-        earlier = {kind: len(client.failures) for kind, client in self.clients.items()}
-        all_failures = []
-        yield all_failures
-
-        self.wait_served()
-        passed(f"{name} took {time.time() - start:.0f} s")
-        for kind, client in self.clients.items():
-            times = [each for each in client.times.copy().values() if each > start]
-            failures = client.failures[earlier[kind] :]
-            all_failures += failures
-            gap = longest_gap([start, *times])
-            total = len(times) + len(failures)
-            passed(f"{kind}: {len(failures)} of {total} requests failed, longest gap {gap:.1f} s {set(failures) or ''}")
+        with measured(name, self.clients) as failures:
+            yield failures
+            self.wait_served()
 
         for service in self.services:
             acknowledged = set(service.acknowledged())
@@ -269,19 +256,24 @@ def crash_the_primaries(cluster, load):
 
 
 def restore(cluster, operator, service, backed_up, target):
-    """Returns a service to `target`. It must have all writes up to `backed_up`, and none after `target`."""
+    """Returns a service to `target`. It must have all writes up to `backed_up`, and none after `target`.
+
+    PostgreSQL also replays its archive, and must have all writes up to `target`.
+    """
+    complete_until = target if isinstance(service, Postgres) else backed_up
     times = service.acknowledged()
     operate(operator, "service", "restore", service.name, "--to", datetime.fromtimestamp(target, UTC).isoformat())
     operate(operator, "service", "restore", service.name, "--finish")
     [stored] = wait_for(lambda: [service.stored(cluster)], "the restored data")
 
-    earlier = {write for write, at in times.items() if at < backed_up - CLOCK_SKEW}
-    later = {write for write, at in times.items() if at > target + CLOCK_SKEW + REQUEST_TIMEOUT}
+    earlier = {write for write, at in times.items() if at < complete_until - CLOCK_SKEW}
+    # The first write that is acknowledged after the target may have been stored before it.
+    _, *later = sorted((write for write, at in times.items() if at > target + CLOCK_SKEW), key=times.get)
     assert earlier
     assert later
     assert earlier <= stored
-    assert not later & stored
-    passed(f"{service.name} has the {len(earlier)} writes before its backup, and none of {len(later)} later ones")
+    assert not stored.intersection(later)
+    passed(f"{service.name} has the {len(earlier)} earlier writes, and none of {len(later)} later ones")
 
 
 @pytest.mark.parametrize("kinds", [[Postgres, Files], [Redis], [Diary]], ids=["postgres-and-files", "redis", "compose"])

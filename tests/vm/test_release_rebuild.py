@@ -6,7 +6,7 @@ from datetime import datetime
 
 import packages
 from client import Client
-from installation import PAUSE, Requests, get, longest_gap, passed, sql
+from installation import CLOCK_SKEW, PAUSE, Requests, get, longest_gap, measured, passed, sql
 from ledger import Ledger, service_file
 from machines import HARNESS_IP, NAMESPACE, Guest, in_parallel, wait_for
 from remote import STEP_LIMIT, admit, backups, operate, wait_for_tested_backups
@@ -28,8 +28,6 @@ restore_command = "{PGBACKREST} archive-get %f %p"
 """
 # Seconds: the default `archive_timeout`, and the time after which an unarchived commit is a problem.
 RECOVERY_POINT_LIMIT = 60 + 60
-# Seconds by which a guest's clock may differ from this machine's.
-CLOCK_SKEW = 2
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 
 
@@ -82,19 +80,13 @@ class Load:
     @contextlib.contextmanager
     def step(self, name):
         """Prints the effect of a step on each client, and asserts that it loses no write."""
-        start, monotonic_start = time.time(), time.monotonic()
-        clients = {"route": self.pages, "database": self.rows}
-        before = {kind: len(client.failures) for kind, client in clients.items()}
-        yield
-        self.wait_served()
-        passed(f"{name} took {time.time() - start:.0f} s")
-        for kind, client in clients.items():
-            times = [each for each in client.times.copy().values() if each > start]
-            failures = client.failures[before[kind] :]
-            total, gap = len(times) + len(failures), longest_gap([start, *times])
-            passed(f"{kind}: {len(failures)} of {total} requests failed, longest gap {gap:.1f} s {set(failures) or ''}")
-        times = [each.time for each in self.files.since(monotonic_start)]
-        passed(f"volume: {len(times)} writes, longest gap {longest_gap([monotonic_start, *times]):.1f} s")
+        start = time.monotonic()
+        with measured(name, {"route": self.pages, "database": self.rows}):
+            yield
+            self.wait_served()
+
+        times = [each.time for each in self.files.since(start)]
+        passed(f"volume: {len(times)} writes, longest gap {longest_gap([start, *times]):.1f} s")
         assert_no_row_is_lost(self.cluster, self.rows)
         assert not self.lost_files()
         assert not self.files.errors

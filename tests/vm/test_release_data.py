@@ -143,7 +143,8 @@ class Files:
 
     def start_clients(self, stack):
         def is_writing(*_):
-            self.client.wait_writes(count=1)
+            start = time.monotonic()
+            wait_for(lambda: self.client.since(start), "a write", REQUEST_TIMEOUT)
             assert not self.client.errors
 
         stack.enter_context(self.client)
@@ -226,8 +227,8 @@ def enable_backups(cluster, store):
     first.run(shlex.join(command), timeout=STEP_LIMIT)
 
 
-def take_required_actions(cluster, services):
-    """Follows the changelog."""
+def confirm_commits(cluster, services):
+    """Applies the database's file without `confirmed_by`, as the changelog requires."""
 
     def is_reported():
         return "commits_unconfirmed" in {each["kind"] for each in cluster.ctl("status")["cluster"]["problems"]}
@@ -301,8 +302,8 @@ def test_the_data_of_the_previous_release_is_upgraded_and_restored(cluster, tmp_
 
             with load.step("the upgrade") as upgrade_failures:
                 operate(operator, "setup", *(guest.ip for guest in cluster.guests), "--package", package, "--upgrade")
-            with load.step("the required actions") as action_failures:
-                take_required_actions(cluster, services)
+            with load.step("the change of confirmed_by") as change_failures:
+                confirm_commits(cluster, services)
             crash_the_primaries(cluster, load)
 
         for service in services:
@@ -310,4 +311,4 @@ def test_the_data_of_the_previous_release_is_upgraded_and_restored(cluster, tmp_
         wait_for_tested_backups(operator, *(service.name for service in services))
         cluster.wait_healthy()
     # This comes last, so that such a run still prints all figures.
-    assert not upgrade_failures + action_failures
+    assert not upgrade_failures + change_failures

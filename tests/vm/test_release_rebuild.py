@@ -54,7 +54,7 @@ def deploy(cluster, store):
     for guest in cluster.guests:
         guest.write("/etc/own-archive.pem", store.ca_file.read_text())
         guest.write("/etc/own-archive.conf", config)
-    # The previous release reports a primary as unhealthy until its archive exists.
+    # `check` fails until the archive exists.
     pgbackrest = f"runuser -u postgres -- {PGBACKREST}"
     deploy_shop(cluster, DATABASE + OWN_ARCHIVE, on_primary=f"{pgbackrest} stanza-create")
     primary_of(cluster).run(f"{pgbackrest} backup --start-fast --archive-timeout=180")

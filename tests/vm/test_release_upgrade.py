@@ -121,13 +121,6 @@ def cut_the_network(cluster, writes, ledger):
         query = "SELECT pg_postmaster_start_time() WHERE NOT pg_is_in_recovery()"
         return wait_for(lambda: sql(cluster.guests[0], query), "the primary")
 
-    # Tasks that the previous release has started are not suspended until their next start.
-    cluster.run("service", "restart", "db")
-    cluster.run("service", "restart", "ledger")
-    ledger.wait_writes()
-    ledger.wait_redundant()
-    cluster.wait_healthy()
-    writes.wait_successes(cluster.guests)
     before = primary(), in_parallel(server_pid, cluster.guests)
     for guest in cluster.guests:
         guest.cut()
@@ -139,6 +132,16 @@ def cut_the_network(cluster, writes, ledger):
     ledger.wait_writes()
     assert (primary(), in_parallel(server_pid, cluster.guests)) == before
     passed(f"the primary and the ledger kept their processes in {BLACKOUT_SECONDS} s without a network")
+
+
+def restart(cluster, writes, ledger):
+    """Replaces the inits of the previous release."""
+    cluster.run("service", "restart", "db")
+    cluster.run("service", "restart", "ledger")
+    ledger.wait_writes()
+    ledger.wait_redundant()
+    cluster.wait_healthy()
+    writes.wait_successes(cluster.guests)
 
 
 def lose_power(cluster, writes, ledger):
@@ -176,6 +179,7 @@ def test_the_previous_release_is_upgraded_and_loses_power(cluster, tmp_path):
         use_old_musterctl(cluster, "after-the-upgrade")
         passed("the old musterctl works")
         cut_the_network(cluster, writes, ledger)
+        restart(cluster, writes, ledger)
         lose_power(cluster, writes, ledger)
     assert_no_row_is_lost(cluster, writes)
     passed(f"the database has all {len(writes.succeeded)} acknowledged rows")

@@ -380,8 +380,17 @@ def test_thousands_of_runs_leave_nothing_behind() -> None:
         (guard_before, agent_before), (guard, agent) = samples[0], samples[-1]
         assert guard[0] <= guard_before[0] + 256 and guard[1] <= guard_before[1] + 4
         assert agent[1] <= agent_before[1] + 16
-        # Three of these are the voter process, its init and its log writer.
-        assert len(process_tree(node.guard_pid() or 0)) <= 8
+
+        def only_lasting_processes_remain() -> bool:
+            names = [Path(f"/proc/{pid}/comm").read_text().strip() for pid in process_tree(node.guard_pid() or 0)]
+            of_guard = ["muster", "muster-log", "muster-rmdir"]
+            of_voter = ["muster", "muster-init", "muster-log", "muster-reap"]
+            assert sorted(name for name in names if name != "muster-shim") == sorted(of_guard + of_voter)
+            # The voter process has one shim. Runs that overlap get up to eight, which later runs reuse.
+            assert names.count("muster-shim") <= 1 + 8
+            return True
+
+        wait_for(only_lasting_processes_remain, "the processes of the last run to exit")
         wait_for(lambda: len(list(node.data_dir.glob("logs/busy*/0/*"))) == 10 * 101, "old logs to be deleted")
         for job, numbers in runs.items():
             assert job.marks() == list(map(str, numbers))

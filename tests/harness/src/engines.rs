@@ -1,9 +1,13 @@
 //! Container engines for the test hosts. Each host has its own engine, which loses its in-memory state when the host loses power.
 
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 use std::sync::OnceLock;
 
 use muster_test_support::PATIENCE;
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::libc;
 use nix::unistd::Pid;
 
 use super::machine::Started;
@@ -204,7 +208,7 @@ pub fn import(host: &Host, brand: Brand, name: &str, instruction: &str) -> Resul
 }
 
 /// Puts a host's Podman into the state after an interrupted removal: a task's container is in its database, but not in its
-/// storage. The engine must have no other container.
+/// storage.
 ///
 /// # Errors
 /// If Podman rejects a request, or can still list its containers afterwards.
@@ -212,14 +216,35 @@ pub fn half_remove(host: &Host, name: &str, task: &str) -> Result<(), HarnessErr
     let container = serde_json::json!({ "Image": IMAGE, "Cmd": ["true"], "Labels": { "muster.task": task } });
     let url = format!("http://engine/containers/create?name={name}");
     ask(host, Brand::Podman, &["-H", "Content-Type: application/json", "-d", &container.to_string(), &url])?;
-    // Changing the lock file's content makes Podman reload the list.
-    let forget = "cd \"$1\"; for list in *containers.json; do echo [] > $list; done; head -c 64 /dev/urandom > containers.lock";
-    let storage = host.dir().join("podman/root/overlay-containers").display().to_string();
-    host.machine().run(Path::new("sh"), &["-ec", forget, "sh", &storage])?.success()?;
+    let storage = host.dir().join("podman/root/overlay-containers");
+    remove_from_storage(&storage, name).map_err(HarnessError::io(storage.display().to_string()))?;
     match ask(host, Brand::Podman, &["http://engine/containers/json?all=1"]) {
         Ok(listed) => Err(HarnessError::broken(format!("podman still lists its containers: {listed}"))),
         Err(_) => Ok(()),
     }
+}
+
+/// Deletes one container from the lists of Podman's storage. The agent's probe can create and remove its own at any time.
+fn remove_from_storage(storage: &Path, name: &str) -> std::io::Result<()> {
+    let mut lock = File::options().write(true).open(storage.join("containers.lock"))?;
+    let whole_file = libc::flock {
+        l_type: libc::F_WRLCK.try_into().map_err(std::io::Error::other)?,
+        l_whence: 0,
+        l_start: 0,
+        l_len: 0,
+        l_pid: 0,
+    };
+    fcntl(&lock, FcntlArg::F_SETLKW(&whole_file))?;
+
+    let lists = ["containers.json", "volatile-containers.json"].map(|list| storage.join(list));
+    for list in lists.iter().filter(|list| list.exists()) {
+        let mut containers: Vec<serde_json::Value> = serde_json::from_slice(&std::fs::read(list)?)?;
+        containers.retain(|container| container["names"][0] != name);
+        std::fs::write(list, serde_json::to_vec(&containers)?)?;
+    }
+
+    // Podman reloads the lists when the content of the lock file has changed.
+    std::io::copy(&mut File::open("/dev/urandom")?.take(64), &mut lock).map(drop)
 }
 
 /// The processes of a host's engines, including their per-container processes.

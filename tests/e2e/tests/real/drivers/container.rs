@@ -204,8 +204,10 @@ fn company(cluster: &mut Cluster, brand: Brand) -> TestResult {
         return Err(HarnessError::broken(format!("secrets lie around: {}", left.stdout)));
     }
     cluster.api().remove_service(service)?;
+    // Podman 5 writes nftables rules that iptables does not list.
+    let list_rules = "iptables -w -t nat -S; nft --stateless list table inet netavark";
     wait::until_with_backoff(PATIENCE, "its port to be free again", || {
-        let rules = host.machine().run(std::path::Path::new("iptables"), &["-w", "-t", "nat", "-S"]);
+        let rules = host.machine().run(std::path::Path::new("sh"), &["-c", list_rules]);
         let rules = rules.map_err(|error| error.to_string())?.text();
         if rules.contains(&PORT.to_string()) { Err(rules) } else { Ok(()) }
     })?;

@@ -46,9 +46,9 @@ volumes:
   pages:
 """
 # Each start of a program is slow in these guests, so Podman keeps running, and its network has few firewall rules.
-# The kernel has no nftables for IPv4, and BusyBox is linked statically.
+# The kernel has no NAT in nftables, and BusyBox is linked statically.
 PREPARE_PODMAN = """
-update-alternatives --set iptables /usr/sbin/iptables-legacy
+for name in iptables ip6tables; do update-alternatives --set $name /usr/sbin/$name-legacy; done
 python3 - /etc/cni/net.d/*.conflist <<'END'
 import json, sys
 network = json.load(open(sys.argv[1]))

@@ -1,7 +1,8 @@
-"""Tests `musterctl setup --upgrade` from the newest release. The long test uses real packages on hosts with systemd."""
+"""Tests `musterctl setup --upgrade` from the newest release. The long tests use real packages on hosts with systemd."""
 
 import json
 import re
+import shutil
 import signal
 
 import pytest
@@ -167,3 +168,39 @@ def test_the_released_packages_are_upgraded_despite_failures_and_interruptions(t
         assert done.stderr.count(f"upgrade Muster from {number}-1 to {number}-2") == 2
         assert f"node {off} is not among the hosts" in done.stderr
         assert {name: shell(TASKS, name) for name in tasks} == tasks
+
+
+def install_by_hand(package, host):
+    shutil.copy(package, DIRECTORY / host / "root/muster.deb")
+    shell("DEBIAN_FRONTEND=noninteractive apt-get install -y --reinstall --allow-downgrades /root/muster.deb", host)
+
+
+@pytest.mark.long
+def test_an_unfinished_upgrade_is_rolled_back_without_restarting_a_task(tmp_path):
+    old = build_released_package(tmp_path / "old")
+    new = build_package(tmp_path / "new")
+    released = version(released_program("muster").parent)
+    upgraded = ("h1", "h2")
+    with debian_hosts(list(ADDRESSES), "ca-certificates") as operator:
+        operator.run("setup", *ADDRESSES.values(), "--package", old)
+        operator.run("cluster", "set", "timing.profile=cloud")
+        for name in upgraded:
+            install_by_hand(new, name)
+            wait_for(lambda: operator.run("status", "--check"), f"the upgrade of {name}")
+        assert versions(operator) == {released, version(BIN_DIR)}
+
+        # The new version stores these services, and starts their tasks on its hosts.
+        operator.run("raft", "transfer-leader", "--to", "h1")
+        operator.run("service", "apply", "-f", "-", input=SERVICES)
+        operator.run("move", "exclusive", "--to", "h1")
+        tasks = {name: shell(TASKS, name) for name in ADDRESSES}
+
+        for name in upgraded:
+            install_by_hand(old, name)
+            wait_for(lambda: operator.run("status", "--check"), f"the downgrade of {name}")
+        wait_for(lambda: versions(operator) == {released}, "all agents and guards to report the released version")
+        assert {name: shell(TASKS, name) for name in ADDRESSES} == tasks
+
+        hosts("off", "h1")
+        exclusive = "pgrep -f '^/bin/sleep 100001$' || true"
+        wait_for(lambda: shell(exclusive, "h2") + shell(exclusive, "h3"), "the failover of the exclusive service")

@@ -16,7 +16,7 @@ use muster_core::id::SecretName;
 use muster_core::spec::ServiceSpec;
 use muster_core::spec::file::{ContainerEntry, EnvEntry};
 use muster_core::state::image::PUSHED_PREFIX;
-use muster_import::Deployment;
+use muster_import::{Deployment, Existing, ImportError};
 use muster_proto::v1 as pb;
 
 use crate::image;
@@ -45,6 +45,19 @@ pub fn project_files(verb: &ServiceVerb) -> Result<Option<&FileArgs>, Failure> {
     }
 }
 
+fn not_converted(error: &ImportError) -> Failure {
+    Failure::Import { message: error.to_string(), hint: HINT }
+}
+
+/// Reads the services of the cluster, and the data that it has of this project.
+async fn existing(run: &mut Run, files: &FileArgs) -> Result<Existing, Failure> {
+    let name =
+        muster_import::project_name(&files.files, &files.env_file).map_err(|error| not_converted(&error))?;
+    let services = converted::existing(run).await?;
+    let (known, records_data) = converted::known(run, &name).await?;
+    Ok(Existing { services, known, lacks_sources: !records_data })
+}
+
 /// A converted project.
 struct Project {
     deployment: Deployment,
@@ -52,9 +65,9 @@ struct Project {
 }
 
 impl Project {
-    fn read(files: &FileArgs, existing: &[ServiceSpec], out: Printer) -> Result<Self, Failure> {
+    fn read(files: &FileArgs, existing: &Existing, out: Printer) -> Result<Self, Failure> {
         let deployment = muster_import::deployment(&files.files, &files.env_file, existing)
-            .map_err(|error| Failure::Import { message: error.to_string(), hint: HINT })?;
+            .map_err(|error| not_converted(&error))?;
         deployment.warnings.iter().for_each(|warning| out.warn(warning));
         Ok(Self { deployment, file: files.files.first().cloned().unwrap_or_default() })
     }
@@ -165,7 +178,7 @@ fn secrets_of(container: &ContainerEntry) -> impl Iterator<Item = &SecretName> {
 
 /// `service validate`.
 pub fn validate(files: &FileArgs, out: Printer) -> Result<Exit, Failure> {
-    converted::validate(Project::read(files, &[], out)?.services()?, out)
+    converted::validate(Project::read(files, &Existing::default(), out)?.services()?, out)
 }
 
 /// `service apply` and `service plan`. Images go to the hosts of `endpoints`.
@@ -175,7 +188,13 @@ pub async fn deploy(run: &mut Run, verb: ServiceVerb, endpoints: &[Endpoint]) ->
             plan(run, &files, scope, false).await.map(|_| Exit::Done)
         }
         ServiceVerb::Apply { files, if_revision, scope, detach, .. } => {
-            apply(run, &files, ApplyOptions { if_revision, scope, detach }, endpoints).await
+            apply(
+                run,
+                &files,
+                ApplyOptions { if_revision, scope, detach, replaced_data: Vec::new() },
+                endpoints,
+            )
+            .await
         }
         ServiceVerb::Plan { files, scope, fail_on_drift } => plan(run, &files, scope, fail_on_drift).await,
         other => {
@@ -191,8 +210,9 @@ async fn plan(
     mut scope: ScopeArgs,
     fail_on_drift: bool,
 ) -> Result<Exit, Failure> {
-    let existing = converted::existing(run).await?;
+    let existing = existing(run, files).await?;
     let mut project = Project::read(files, &existing, run.out)?;
+    let existing = existing.services;
     project.confine(&mut scope, &existing, run.out)?.iter().for_each(|question| run.out.warn(question));
     project.deployment.data_moves.iter().for_each(|advice| run.out.note(advice));
     if !project.deployment.builds.is_empty() || !project.deployment.secrets.is_empty() {
@@ -210,12 +230,13 @@ async fn apply(
     mut options: ApplyOptions,
     endpoints: &[Endpoint],
 ) -> Result<Exit, Failure> {
-    let existing = converted::existing(run).await?;
+    let existing = existing(run, files).await?;
     let mut project = Project::read(files, &existing, run.out)?;
+    let existing = existing.services;
     let questions = project.confine(&mut options.scope, &existing, run.out)?;
     // A project that the cluster refuses must change no password, and leave no image behind.
-    let pruned = converted::check(run, project.tentative_services()?, &options).await?;
     project.deployment.data_moves.iter().for_each(|advice| run.out.note(advice));
+    let pruned = converted::check(run, project.tentative_services()?, &mut options).await?;
     questions.into_iter().try_for_each(|question| run.confirm(question))?;
 
     let builds = project.deployment.builds.clone();

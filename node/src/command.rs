@@ -218,6 +218,12 @@ pub enum Command {
     /// Manage the DRBD devices of replicated volumes (internal; see 'musterctl volume')
     #[command(hide = true, subcommand)]
     Volume(muster_runners::volume::Command),
+    /// Delete this host's data of a removed service (internal; see 'musterctl service delete-data')
+    #[command(hide = true)]
+    DeleteData {
+        /// Socket on which the agent provides the request
+        socket: PathBuf,
+    },
     /// Wait until a block device is no longer in use on this host (internal; cleanup after hold-mount)
     #[command(hide = true)]
     AwaitDevice {

@@ -86,6 +86,18 @@ fn run(command: Command) -> Result<u8, CommandError> {
     Ok(u8::try_from(status).unwrap_or(u8::MAX))
 }
 
+fn list_listeners() -> Result<(), CommandError> {
+    let addresses = muster_host::connections::listening::of_own_task()
+        .map_err(|source| CommandError::Io { operation: "listing the task's sockets".to_owned(), source })?;
+    addresses.iter().for_each(|address| command::print_line(&address.to_string()));
+    Ok(())
+}
+
+/// Converts the failure of a program that the agent calls through a socket.
+fn on_socket(socket: &std::path::Path) -> impl FnOnce(std::io::Error) -> CommandError {
+    move |source| CommandError::Io { operation: socket.display().to_string(), source }
+}
+
 fn run_own(command: Command) -> Result<(), CommandError> {
     match command {
         Command::Init(args) => runtime()?.block_on(init::run(&args)),
@@ -128,8 +140,9 @@ fn run_own(command: Command) -> Result<(), CommandError> {
         }
         Command::RunReplica => Ok(muster_runners::replica::run(&DatabaseSigner)?),
         Command::RunBackup(arguments) => Ok(muster_runners::backup::job::run(&arguments)?),
-        Command::UseStore { socket } => muster_runners::backup::store::run(&socket)
-            .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
+        Command::UseStore { socket } => {
+            muster_runners::backup::store::run(&socket).map_err(on_socket(&socket))
+        }
         Command::RunUnit { unit } => Ok(muster_runners::unit::run(&unit, command::print_line)?),
         Command::HoldMount(order) => Ok(mount::run(&order, command::print_line)?),
         Command::AwaitDevice { device } => {
@@ -137,23 +150,17 @@ fn run_own(command: Command) -> Result<(), CommandError> {
             Ok(())
         }
         Command::TakeBackMounts { folder } => Ok(container::release::run(&folder)?),
-        Command::WriteFiles { socket } => muster_runners::files::run(&socket)
-            .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
-        Command::ListListeners => {
-            let addresses = muster_host::connections::listening::of_own_task().map_err(|source| {
-                CommandError::Io { operation: "listing the task's sockets".to_owned(), source }
-            })?;
-            addresses.iter().for_each(|address| command::print_line(&address.to_string()));
-            Ok(())
+        Command::DeleteData { socket } => muster_runners::deletion::run(&socket).map_err(on_socket(&socket)),
+        Command::WriteFiles { socket } => muster_runners::files::run(&socket).map_err(on_socket(&socket)),
+        Command::ListListeners => list_listeners(),
+        Command::FindReplacedFiles { socket } => {
+            muster_runners::replaced_files::run(&socket).map_err(on_socket(&socket))
         }
-        Command::FindReplacedFiles { socket } => muster_runners::replaced_files::run(&socket)
-            .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
-        Command::RelayConnections { socket } => vip::relay::run(&socket)
-            .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
-        Command::ProbeContainer { socket } => container::probe::run(&socket)
-            .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
-        Command::RegistryLogin { socket } => muster_runners::registry::run(&socket)
-            .map_err(|source| CommandError::Io { operation: socket.display().to_string(), source }),
+        Command::RelayConnections { socket } => vip::relay::run(&socket).map_err(on_socket(&socket)),
+        Command::ProbeContainer { socket } => container::probe::run(&socket).map_err(on_socket(&socket)),
+        Command::RegistryLogin { socket } => {
+            muster_runners::registry::run(&socket).map_err(on_socket(&socket))
+        }
         Command::Stamp { directory } => demo_service::run(&directory)
             .map_err(|source| CommandError::Io { operation: directory.display().to_string(), source }),
     }

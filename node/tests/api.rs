@@ -90,13 +90,19 @@ async fn a_client_without_labels_prunes_no_labelled_service() {
     let apply = async |client, services, if_revision| {
         let request = Some(v1::RequestId { client, seq: 1 });
         solo.cluster()
-            .apply(v1::ApplyRequest { request, services, if_revision, dry_run: false })
+            .apply(v1::ApplyRequest { request, services, if_revision, dry_run: false, replace_data: false })
             .await
             .unwrap()
     };
     let remove = async |client, seq, service: &str| {
         let (request, act) = (Some(v1::RequestId { client, seq }), Some(ServiceAct::Remove(true)));
-        let request = v1::ActOnServiceRequest { request, service: service.to_owned(), act, conditions: None };
+        let request = v1::ActOnServiceRequest {
+            request,
+            service: service.to_owned(),
+            act,
+            conditions: None,
+            replace_data: false,
+        };
         solo.cluster().act_on_service(request).await.map(drop).map_err(|status| meta(&status, "muster-code"))
     };
     let labelled = |name| v1::ServiceSpec {
@@ -123,6 +129,7 @@ async fn a_service_is_declared_planned_explained_and_removed() {
         services: vec![exec_service("db", &["disk"])],
         if_revision: None,
         dry_run,
+        replace_data: false,
     };
     let plan = api.apply(apply(true)).await.unwrap().into_inner();
     assert!(plan.plan.as_ref().unwrap().changes);
@@ -149,6 +156,7 @@ async fn a_service_is_declared_planned_explained_and_removed() {
         service: "db".into(),
         act: Some(act),
         conditions: None,
+        replace_data: false,
     };
     assert!(api.act_on_service(act(ServiceAct::Wanted(false))).await.unwrap().into_inner().changed);
     assert!(!api.act_on_service(act(ServiceAct::Wanted(false))).await.unwrap().into_inner().changed);
@@ -302,6 +310,7 @@ async fn watch_filters_by_service_and_start_time() {
         service: "web".into(),
         act: Some(ServiceAct::Wanted(false)),
         conditions: None,
+        replace_data: false,
     };
     api.act_on_service(stop).await.unwrap();
     assert_eq!(live.message().await.unwrap().unwrap().message, "service web is being stopped");

@@ -43,6 +43,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".muster.v1.RepositoryRestoreCommand.copy")
         .boxed(".muster.v1.StoredLineage.spec")
         .boxed(".muster.v1.StoredDataRestore.kept")
+        .boxed(".muster.v1.StoredData.unused")
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -174,6 +174,6 @@ def test_the_west_takes_over_and_the_east_returns():
         wait_for(lambda: runbook.invoicer_region(first) == "east", "the failback of the exclusive service")
         # The old data has the rows that the west lacks.
         for host in runbook.east:
-            [old] = (sites.dir / "pg").glob(f"{host.name}.old-*")
+            [old] = (sites.dir / "pg").glob(f"{host.name}.lost-*")
             segments = (path.read_bytes() for path in (old / "pg_wal").iterdir() if path.is_file())
             assert any(key.encode() in segment for segment in segments for key in diverged)

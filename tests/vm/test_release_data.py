@@ -227,16 +227,16 @@ def enable_backups(cluster, store):
     first.run(shlex.join(command), timeout=STEP_LIMIT)
 
 
-def confirm_commits(cluster, services):
-    """Applies the database's file without `confirmed_by`, as the changelog requires."""
+def wait_for_confirmed_commits(cluster, services):
+    """The upgrade makes the commits of a database that has grown wait for a standby."""
 
-    def is_reported():
-        return "commits_unconfirmed" in {each["kind"] for each in cluster.ctl("status")["cluster"]["problems"]}
+    def is_confirmed(name):
+        [status] = [each for each in cluster.ctl("status")["services"] if each["name"] == name]
+        return status["replication"]["confirmed_by"] == 1
 
     for service in services:
         if isinstance(service, Postgres):
-            wait_for(is_reported, "the report that commits wait for no standby")
-            cluster.apply(service.file(3))
+            wait_for(lambda name=service.name: is_confirmed(name), "commits that wait for a standby")
     cluster.wait_healthy()
 
 
@@ -303,7 +303,7 @@ def test_the_data_of_the_previous_release_is_upgraded_and_restored(cluster, tmp_
             with load.step("the upgrade") as upgrade_failures:
                 operate(operator, "setup", *(guest.ip for guest in cluster.guests), "--package", package, "--upgrade")
             with load.step("the change of confirmed_by") as change_failures:
-                confirm_commits(cluster, services)
+                wait_for_confirmed_commits(cluster, services)
             crash_the_primaries(cluster, load)
 
         for service in services:

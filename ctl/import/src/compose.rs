@@ -8,6 +8,7 @@ mod dotenv;
 mod extension;
 mod files;
 mod interpolate;
+mod known;
 mod load;
 mod member;
 mod merge;
@@ -26,13 +27,14 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use muster_commands::cli::compose::ComposeOptions;
-use muster_core::spec::ServiceSpec;
+
 use muster_core::spec::driver::container::Engine;
 use muster_core::spec::file::Choice;
 
 use super::{ImportError, Imported, Part, shell_quoted};
-pub use deploy::{Build, Deployment, PROJECT_LABEL};
+pub use deploy::{Build, Deployment};
 use interpolate::Variables;
+pub use known::Existing;
 use load::Project;
 pub use load::is_project;
 use member::Member;
@@ -45,25 +47,39 @@ use values::{Table, items};
 /// The maximum number of services in a project.
 const MAX_CONTAINERS: usize = 256;
 
-/// Converts the project of these files for production. Later files override earlier ones. `env_files` replace `.env`, and
-/// `existing` has the services of the cluster.
+/// Converts the project of these files for production. Later files override earlier ones, and `env_files` replace `.env`.
 ///
 /// # Errors
 /// If the project is invalid, or has a setting that cannot work.
 pub fn deployment(
     sources: &[String],
     env_files: &[PathBuf],
-    existing: &[ServiceSpec],
+    existing: &Existing,
 ) -> Result<Deployment, ImportError> {
+    let (project, folder) = named_files(sources, env_files)?;
+    let source_name = sources.first().cloned().unwrap_or_default();
+    deploy::convert(project, &folder, existing)
+        .map_err(|problem| ImportError::Invalid { source_name, problem })
+}
+
+/// The name of the project of these files.
+///
+/// # Errors
+/// If they cannot be read.
+pub fn project_name(sources: &[String], env_files: &[PathBuf]) -> Result<String, ImportError> {
+    named_files(sources, env_files).map(|(project, _)| project.name)
+}
+
+/// Loads the project of exactly these files, and returns it with its directory.
+fn named_files(sources: &[String], env_files: &[PathBuf]) -> Result<(Project, PathBuf), ImportError> {
     let source = sources.first().map_or("", String::as_str);
     let invalid = |problem| ImportError::Invalid { source_name: source.to_owned(), problem };
     let unread = |error| ImportError::Read { source_name: source.to_owned(), source: error };
     let directory = std::env::current_dir().map_err(unread)?;
     let paths: Vec<PathBuf> = sources.iter().map(|source| normalize::absolute(source, &directory)).collect();
-
     let project = load::project_of(&paths, env_files, Variables::of_shell()).map_err(invalid)?;
     let folder = paths.first().and_then(|path| path.parent()).unwrap_or(&directory);
-    deploy::convert(project, folder, existing).map_err(invalid)
+    Ok((project, folder.to_owned()))
 }
 
 /// The result of `service import` for a project with `x-muster`: the services that `apply` would create.
@@ -108,11 +124,12 @@ pub fn import(
         _ => format!("cd {} && docker compose down", shell_quoted(&folder.display().to_string())),
     };
     if extension::is_used(&project.model) && !options.is_given() {
-        return Ok(import_deployment(
-            source,
-            deploy::convert(project, folder, &[]).map_err(invalid)?,
-            disable,
-        ));
+        if project.files.len() > 1 {
+            // The result must be that of `apply`, which reads only the named file.
+            project = load::project_of(&[path], &[], Variables::of_shell()).map_err(invalid)?;
+        }
+        let deployment = deploy::convert(project, folder, &Existing::default()).map_err(invalid)?;
+        return Ok(import_deployment(source, deployment, disable));
     }
 
     let mut notes = Notes::default();
@@ -121,7 +138,8 @@ pub fn import(
     let storage = Storage::read(&mut project, &mut notes);
     let networks = Networks::read(&mut project.model, &mut notes);
     let mut members = members(&mut project, &storage, &networks, &mut notes).map_err(invalid)?;
-    let origin = Origin { storage: &storage, project: &project.name, folder, surroundings: folder };
+    let origin =
+        Origin { storage: &storage, project: &project.name, folder, surroundings: folder, owner: None };
     if !options.replicate.is_empty() {
         members
             .iter_mut()

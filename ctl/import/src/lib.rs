@@ -14,7 +14,7 @@ use muster_core::spec::file::{
 };
 use muster_core::spec::{ServiceSpec, delegate};
 
-pub use compose::{Build, Deployment, PROJECT_LABEL, deployment};
+pub use compose::{Build, Deployment, Existing, deployment, project_name};
 
 mod compose;
 mod credential;

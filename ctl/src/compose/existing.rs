@@ -3,8 +3,8 @@
 use muster_commands::cli::service::ScopeArgs;
 use muster_commands::failure::Failure;
 use muster_commands::output::Printer;
+use muster_core::data::PROJECT_LABEL;
 use muster_core::spec::ServiceSpec;
-use muster_import::PROJECT_LABEL;
 
 use super::Project;
 
@@ -77,7 +77,8 @@ impl Project {
                 spec.name
             )
         });
-        Ok(about_import.into_iter().chain(self.newly_managed(&own)).collect())
+        self.newly_managed(&own).iter().for_each(|advice| out.warn(advice));
+        Ok(Vec::from_iter(about_import))
     }
 
     /// Refuses to move a route or a port away from a service that leaves the project, because pruning follows the apply.
@@ -101,16 +102,16 @@ impl Project {
         Ok(())
     }
 
-    /// A question for each container of the cluster that a managed database replaces.
+    /// Says how to keep the data of each container of the cluster that a managed database replaces.
     fn newly_managed(&self, own: &[&ServiceSpec]) -> Vec<String> {
-        let mut questions = Vec::new();
+        let mut advice = Vec::new();
         for (container, database) in &self.deployment.databases {
             let is_new = own.iter().all(|spec| spec.name != *database);
             let has_container = |spec: &&&ServiceSpec| {
                 !spec.mode.is_promotable() && spec.tasks.iter().any(|task| task.name.as_str() == container)
             };
             if is_new && let Some(spec) = own.iter().find(has_container) {
-                questions.push(format!(
+                advice.push(format!(
                     "the managed database {database} starts EMPTY, without the data of container {container}; dump that \
                      first, with 'musterctl service exec {} --task {container} --' in place of 'docker compose exec -T \
                      {container}'",
@@ -118,6 +119,6 @@ impl Project {
                 ));
             }
         }
-        questions
+        advice
     }
 }

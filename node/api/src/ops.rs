@@ -15,6 +15,7 @@ mod completion;
 mod conditions;
 mod context;
 mod convert;
+mod data;
 mod drill;
 mod dry_run;
 mod endpoints;

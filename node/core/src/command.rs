@@ -185,6 +185,8 @@ pub enum Command {
     PutIngressSecret(crate::state::ingress::PutIngressSecret),
     /// Changes the backup repository, or restores a service from it.
     Repository(Box<crate::repository::RepositoryCommand>),
+    /// Reports the data that an image or a unit declares, or deletes that of a removed service (DATA.md).
+    Data(crate::data::DataCommand),
     /// Applies a command about one service or node only if that has not changed after the revision `since`.
     IfUnchanged { since: Revision, command: Box<Command> },
 }

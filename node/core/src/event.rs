@@ -237,6 +237,10 @@ event_kinds! {
     VolumeLossAccepted,
     /// The volumes of a service were removed, and their data is being deleted.
     VolumeRemoved,
+    /// An instance was bound to the node that has its local data.
+    InstanceBound,
+    /// An operator has deleted the data of a removed service.
+    DataDeleted,
     /// The settings `acme.*` or `ingress.*` were changed.
     IngressChanged,
     /// The certificate of a route's host was issued or renewed.

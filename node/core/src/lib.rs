@@ -11,6 +11,7 @@
 //! - A job's queue, attempts and history: `state/apply/jobs.rs`.
 //! - Autoscaling: `autoscale.rs`.
 //! - Replicated volumes: the record's rules in `volume.rs`, and those of hosts in `volume/host.rs`.
+//! - The memory of the services' data, and the check of changes that would replace it: `data.rs`.
 //! - Audit records of logged commands: `audit/describe.rs`.
 
 #![forbid(unsafe_code)]
@@ -24,6 +25,7 @@ pub mod check;
 pub mod clock_skew;
 pub mod command;
 pub mod control_plane;
+pub mod data;
 pub mod detector;
 pub mod event;
 pub mod id;

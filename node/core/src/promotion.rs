@@ -85,6 +85,8 @@ pub struct ReplicaSet {
     pub failback: failback::FailbackRecord,
     /// When the latest switchover for a filling disk began.
     pub space_switchover: Option<Timestamp>,
+    /// The timeline of the latest promotion for which an operator has accepted a loss; 0 if there was none.
+    pub accepted_loss: u64,
 }
 
 /// One instance and its copy of the data.
@@ -337,6 +339,7 @@ impl ReplicaSet {
             stale_nodes: BTreeSet::new(),
             failback: failback::FailbackRecord::default(),
             space_switchover: None,
+            accepted_loss: 0,
         }
     }
 

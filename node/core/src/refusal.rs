@@ -293,6 +293,12 @@ pub enum Refusal {
     /// There is no volume `SERVICE/VOLUME`, or `SERVICE` has none.
     #[error("there is no volume {0}")]
     NoSuchVolume(String),
+    /// The data of a service cannot be deleted now.
+    #[error("service {service}: {why}")]
+    Data { service: ServiceName, why: String },
+    /// A change would separate tasks from their data, and the request does not confirm that.
+    #[error("{0}")]
+    ReplacesData(String),
     /// No API token or login has this ID.
     #[error("there is no API token or login with the ID {0}")]
     NoSuchBearerToken(String),
@@ -373,6 +379,7 @@ impl Refusal {
         self.facts().1
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each refusal")]
     fn facts(&self) -> (&str, RefusalClass) {
         use RefusalClass::{Conflict, Denied, Exists, Invalid, NotFound};
         match self {
@@ -442,6 +449,8 @@ impl Refusal {
             Self::OutOfScope(_) => ("MU1087", Denied),
             Self::PrunedWithoutSelector(_) => ("MU1088", Conflict),
             Self::Backup(_) => ("MU1089", Conflict),
+            Self::ReplacesData(_) => ("MU1090", Conflict),
+            Self::Data { .. } => ("MU1091", Conflict),
         }
     }
 }

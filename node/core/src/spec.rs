@@ -255,7 +255,7 @@ pub struct PlacementSpec {
     pub apart: Vec<ServiceName>,
     /// Placed only once these are running.
     pub after: Vec<ServiceName>,
-    /// The volume sources and mount paths whose data is shared by the hosts, or need not move with the service.
+    /// The names of the [local data](local_data) that is shared by the hosts, or need not move with the service.
     pub portable_data: Vec<String>,
 }
 
@@ -406,6 +406,11 @@ impl ServiceSpec {
             || self.placement.max_per_node.is_some()
             || !self.ports.is_empty();
         let own = match self.fenced_by_operator {
+            _ if self.volumes.iter().any(|volume| volume.source.is_some())
+                || self.has_unstated_portable_data() =>
+            {
+                features::LEVEL_20_DATA_RECORDS
+            }
             _ if self.update.release_timeout.is_some() => features::LEVEL_19_SAFE_RELEASES,
             _ if self.routes().any(|route| route.rules.http2) => features::LEVEL_19_HTTP2_ROUTES,
             _ if self.automatic_ports().next().is_some() => features::LEVEL_18_AUTOMATIC_PORTS,

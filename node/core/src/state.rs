@@ -139,6 +139,8 @@ pub struct State {
     pub volumes: crate::volume::Volumes,
     /// The settings and certificates of the HTTPS ingress.
     pub ingress: ingress::Ingress,
+    /// The places of local data, and the data of removed services.
+    pub data: crate::data::DataRecords,
 }
 
 /// The cluster's identity and settings.

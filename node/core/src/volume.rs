@@ -5,6 +5,7 @@
 mod addition;
 pub(crate) mod choice;
 pub mod host;
+pub mod local;
 mod placement;
 mod probes;
 pub mod report;
@@ -94,6 +95,21 @@ pub struct VolumeSet {
     pub kept: Option<Kept>,
     /// The revision at which the service began to use this set; `None` if that was below feature level 17.
     pub history: Option<Revision>,
+    /// V18: whether its only copy is a directory for each volume, without DRBD.
+    pub is_local: bool,
+    /// V18: the progress of a conversion of local volumes into replicated ones.
+    pub conversion: Option<Conversion>,
+}
+
+/// The progress of a conversion.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Conversion {
+    /// The service is being stopped.
+    Stopping,
+    /// The set has two new copies. The first of `retired` is the local one, from which they are filled.
+    Importing,
+    /// The volumes are still local, for this reason. Another attempt needs a new size, or an operator's request.
+    Failed(String),
 }
 
 /// One volume of a set.
@@ -113,6 +129,8 @@ pub struct Volume {
     pub snapshot: Option<Snapshot>,
     /// V17: when it was added to a set that had copies, while it is not yet part of their DRBD resource.
     pub pending_since: Option<Timestamp>,
+    /// The latest [`source`](crate::spec::VolumeSpec::source) that a spec has stated for it.
+    pub source: Option<String>,
 }
 
 /// A request for a snapshot.

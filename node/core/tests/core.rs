@@ -18,6 +18,8 @@ mod claims;
 mod conditions;
 #[path = "core/control_plane.rs"]
 mod control_plane;
+#[path = "core/data.rs"]
+mod data;
 #[path = "core/endpoints.rs"]
 mod endpoints;
 #[path = "core/failovers.rs"]

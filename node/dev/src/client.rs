@@ -137,7 +137,7 @@ impl Client {
     }
 
     pub(super) async fn apply_all(&self, services: Vec<v1::ServiceSpec>) -> Result<(), DevError> {
-        let request = v1::ApplyRequest { request: None, services, if_revision: None, dry_run: false };
+        let request = v1::ApplyRequest { services, ..Default::default() };
         self.ask("apply", |mut c| {
             let request = request.clone();
             async move { c.apply(request).await }

@@ -13,6 +13,8 @@ mod calls;
 mod claims;
 mod container_probe;
 pub mod daemons;
+mod declared_paths;
+mod deletions;
 mod draining;
 pub mod files;
 mod guard_lock;

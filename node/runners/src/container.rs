@@ -29,6 +29,8 @@ mod signals;
 mod udp_flows;
 mod volumes;
 
+pub use self::volumes::volume_paths;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;

@@ -17,6 +17,7 @@
 pub mod backup;
 pub mod claim;
 pub mod container;
+pub mod deletion;
 pub mod engine;
 mod exchange;
 pub mod files;

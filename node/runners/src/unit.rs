@@ -4,6 +4,7 @@
 mod ending;
 mod host;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -14,6 +15,7 @@ use muster_guard::protocol::ExitHow;
 use muster_guard::within;
 use muster_unit_ocf::unit::run_plan::{Kind, Line};
 use muster_unit_ocf::unit::{RunPlan, load, values};
+
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -400,4 +402,12 @@ fn requested_deadline(message: &str) -> Option<Instant> {
 
 fn signal_of(name: &str) -> Option<Signal> {
     Signal::try_from(signal_number(name)?).ok()
+}
+
+/// The names in a unit's `StateDirectory=`; `None` if this host lacks the unit, or cannot run it.
+#[must_use]
+pub fn state_directories(name: &str) -> Option<BTreeSet<String>> {
+    let plan = RunPlan::read_with(&load::find(name).ok()?, values::of_this_host(), false).ok()?;
+    let state = plan.directories.into_iter().filter(|directory| directory.variable == "STATE_DIRECTORY");
+    Some(state.map(|directory| directory.name).collect())
 }

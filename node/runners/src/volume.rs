@@ -10,6 +10,7 @@ mod handler;
 mod holder;
 mod import;
 pub mod kernel;
+mod local;
 mod pool;
 mod presence;
 pub mod protocol;

@@ -33,6 +33,7 @@ async fn new_spec_keys_and_decisions_wait_until_all_agents_are_upgraded() {
         service: "db".into(),
         act: Some(act),
         conditions: None,
+        replace_data: false,
     };
     let decide = |decision: v1::RolloutDecision| act(Act::Rollout(decision.into()));
     api.apply(apply(None)).await.unwrap();

@@ -247,6 +247,7 @@ async fn only_operators_may_act_and_every_attempt_is_audited() {
         service: "db".into(),
         act: Some(act),
         conditions: None,
+        replace_data: false,
     };
     let mut viewer = ClusterClient::new(db.solo.with(db.solo.user("vera", UserRole::Viewer).await));
     for act in [switchover(""), promote("n3", true), reinit("n3"), Act::PauseFailover(true)] {

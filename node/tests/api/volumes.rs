@@ -97,6 +97,7 @@ impl Git {
             usage: None,
             snapshot: None,
             kept: None,
+            content_bytes: None,
         });
         let seen = Observation {
             link: Link::Connected,

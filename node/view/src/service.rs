@@ -28,7 +28,10 @@ pub struct Service {
     /// Whether each instance keeps its node; present only if true.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub pinned: bool,
-    /// The node of each pinned instance, running or not, by SERVICE/INDEX.
+    /// Why its data keeps it from failing over, with the remedy; present only if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bound: Option<String>,
+    /// The node of each instance that is pinned, or bound by its local data, running or not, by SERVICE/INDEX.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pinned_nodes: BTreeMap<String, String>,
     /// Desired number of instances.
@@ -170,6 +173,7 @@ impl From<pb::ServiceStatus> for Service {
             ports: Port::all(wire.ports, &wire.mode),
             mode: wire.mode,
             pinned: wire.pinned,
+            bound: some(&wire.bound),
             pinned_nodes: wire.pinned_nodes,
             wanted: wire.wanted,
             running: wire.running,

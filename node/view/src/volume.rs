@@ -35,6 +35,9 @@ pub struct VolumeSet {
     pub copies: Vec<VolumeCopy>,
     /// The TCP port of the replication; null if there are only pending imports.
     pub port: Option<u32>,
+    /// The directory that has the volumes, if their only copy is on a host without DRBD; present only then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
     /// A `volume move` that waits for the primary to give up the old copy.
     pub moving: Option<VolumeMove>,
     /// Whether a `volume verify` is in progress.
@@ -233,6 +236,7 @@ impl From<pb::VolumeSetStatus> for VolumeSet {
             volumes: wire.volumes.into_iter().map(Volume::from).collect(),
             copies: wire.copies.into_iter().map(VolumeCopy::from).collect(),
             port: (wire.port > 0).then_some(wire.port),
+            directory: some(&wire.directory),
             moving: wire.moving.map(|it| VolumeMove { from: it.from, to: it.to }),
             verifying: wire.verifying,
             verify_progress: wire.verify_progress.map(VolumeProgress::from),

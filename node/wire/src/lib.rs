@@ -9,6 +9,7 @@ mod audit;
 mod backup;
 mod bearer;
 mod command;
+mod data;
 mod error;
 mod event;
 mod failover;

@@ -301,6 +301,7 @@ pub(crate) fn set_to_proto(service: &ServiceName, set: &ReplicaSet) -> v1::Store
         slots: slots::record_to_proto(&set.slots),
         failback: failback::to_proto(&set.failback),
         space_switchover_ms: set.space_switchover.map(|at| at.0),
+        accepted_loss: set.accepted_loss,
         upgrade: set.upgrade.as_deref().map(|stored| Box::new(upgrade::to_proto(service, stored))),
     }
 }
@@ -327,6 +328,7 @@ pub(crate) fn set_from_proto(set: v1::StoredReplicaSet) -> Result<(ServiceName, 
         slots: set.slots.map(slots::record_from_proto).unwrap_or_default(),
         failback: set.failback.map(failback::from_proto).unwrap_or_default(),
         space_switchover: set.space_switchover_ms.map(Timestamp),
+        accepted_loss: set.accepted_loss,
         upgrade: set.upgrade.map(|stored| upgrade::from_proto(*stored).map(Box::new)).transpose()?,
     };
     Ok((service_name(&set.service, "replica_set.service")?, read))

@@ -12,8 +12,9 @@ use crate::error::DecodeError;
 /// state at a feature level that older agents do not know: they refuse it rather than continue at the old level. Version 7 adds
 /// the records of feature level 9. Version 8 adds the replica sets of promotable services, version 9 bearer tokens and hooks,
 /// version 10 named ports, autoscaling and files, version 11 jobs and sandboxes, version 12 the fields of feature level 14,
-/// version 13 those of level 15, version 14 those of level 16, version 15 the backup repository, and version 16 the reboots of nodes.
-pub const STATE_VERSION: u32 = 16;
+/// version 13 those of level 15, version 14 those of level 16, version 15 the backup repository, version 16 the reboots of nodes,
+/// and version 17 the records of data.
+pub const STATE_VERSION: u32 = 17;
 
 /// Whether a reader may see the keys of sessions and CAs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,6 +22,7 @@ pub(crate) fn spec_to_proto(volume: &VolumeSpec) -> v1::VolumeSpec {
         size_bytes: volume.size,
         xfs: volume.file_system == FileSystem::Xfs,
         wait_when_alone: volume.when_alone == WhenAlone::Wait,
+        source: volume.source.clone(),
     }
 }
 
@@ -29,6 +30,7 @@ pub(crate) fn spec_from_proto(volume: &v1::VolumeSpec) -> Result<VolumeSpec, Dec
     Ok(VolumeSpec {
         name: name(&volume.name)?,
         size: volume.size_bytes,
+        source: volume.source.clone(),
         file_system: file_system(volume.xfs),
         when_alone: if volume.wait_when_alone { WhenAlone::Wait } else { WhenAlone::GoOn },
     })

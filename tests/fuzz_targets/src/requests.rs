@@ -112,6 +112,7 @@ pub(super) fn seeds() -> Vec<(String, Vec<u8>)> {
         services: vec![service("db", Mode::Exclusive), service("app", Mode::Replicated { count: 2 })],
         if_revision: None,
         dry_run: true,
+        replace_data: false,
     };
     let timing = muster_wire::timing_to_proto(&muster_core::time::Timing::LAN);
     let drain = v1::DrainRequest {

@@ -149,6 +149,7 @@ impl Api {
             service: service.to_owned(),
             act: Some(act),
             conditions: None,
+            replace_data: false,
         };
         let ask = move |mut c: Client| {
             let request = request.clone();
@@ -167,6 +168,7 @@ impl Api {
             service: service.to_owned(),
             act: Some(v1::act_on_service_request::Act::Remove(true)),
             conditions: None,
+            replace_data: false,
         };
         self.ask_until_answered("service remove", |mut c| {
             let request = request.clone();

@@ -139,7 +139,7 @@ fn add_volume(spec: &mut ServiceSpec, gibibytes: u64) {
     spec.tasks[0].mounts =
         vec![Mount { device, path, kind: String::new(), options: String::new(), is_local: false }];
     let (size, file_system) = (gibibytes << 30, FileSystem::Ext4);
-    spec.volumes = vec![VolumeSpec { name, size, file_system, when_alone: WhenAlone::GoOn }];
+    spec.volumes = vec![VolumeSpec { name, size, file_system, when_alone: WhenAlone::GoOn, source: None }];
 }
 
 fn names(list: &str) -> Vec<ServiceName> {

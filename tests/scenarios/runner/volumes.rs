@@ -92,6 +92,7 @@ fn report(cluster: &Cluster, service: &ServiceName, node: NodeId, words: &[Strin
         usage: number("used").map(|used_bytes| Usage { used_bytes, free_bytes: 100 - used_bytes }),
         snapshot: None,
         kept: None,
+        content_bytes: None,
     });
     CopyReport {
         session: state.session_of(node).expect("a session").id,

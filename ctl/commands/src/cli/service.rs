@@ -219,6 +219,16 @@ Examples:
   musterctl service remove orders-db web --yes
   musterctl service remove -f orders.toml         remove the services that the file defines")]
     Remove(RemoveArgs),
+    /// Delete the data of removed services on all hosts
+    #[command(
+        after_help = "A removed service keeps its databases, volumes and local data, and finds them when it is applied again.
+This command deletes them. It deletes no backup, and no directory that you have created for a mount.
+
+Examples:
+  musterctl service delete-data shop shop-db
+  musterctl service delete-data shop-db --yes --detach   a host that is down deletes its part when it returns"
+    )]
+    DeleteData(WaitingArgs),
     /// Start a stopped service
     #[command(after_help = "Example:\n  musterctl service start orders-db")]
     Start(Conditional<WaitingArgs>),

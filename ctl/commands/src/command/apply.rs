@@ -10,7 +10,7 @@ use std::time::Duration;
 use muster_core::id::ServiceName;
 use muster_core::problem::kind;
 use muster_core::spec::release::job_name;
-use muster_core::spec::{Confirmations, Mode, ServiceSpec};
+use muster_core::spec::{Mode, ServiceSpec};
 use muster_core::state::job::Cursor;
 use muster_core::time::Timestamp;
 use muster_cron::Schedule;
@@ -23,8 +23,8 @@ use muster_view::state::{ApplyResult, HasState, RunState, ServiceState};
 use tokio::time::{Instant, sleep};
 
 use self::ownership::Survey;
-use super::service::lifecycle;
 use super::service::specs::{complete_spec, fetch_all, to_file};
+use super::service::{data, lifecycle};
 use super::{Run, each_once, listed};
 use crate::cli::service::{ScopeArgs, WaitingArgs};
 use crate::editor::Edited;
@@ -54,6 +54,8 @@ pub struct ApplyOptions {
     pub scope: ScopeArgs,
     /// Whether to return without waiting until the services run.
     pub detach: bool,
+    /// The changes of storage that the operator has confirmed already.
+    pub replaced_data: Vec<String>,
 }
 
 /// Applies the services in these files, and waits until they run.
@@ -145,6 +147,12 @@ pub(super) async fn plan_services(
     let Survey { pruned, warning, owned_at } = Survey::of(run, &services, scope).await?;
     let mut reply = dry_run(run, &services, owned_at).await?;
     reply.warnings.extend(warning);
+    reply.warnings.extend(
+        reply
+            .replaced_data
+            .iter()
+            .map(|change| format!("apply will ask for a confirmation, because {change}")),
+    );
     reply
         .warnings
         .extend(services.iter().flat_map(|declared| host_check::warnings_before_apply(&declared.spec)));
@@ -200,11 +208,7 @@ async fn declare_edited(
     revision: u64,
     edited: &Edited,
 ) -> Result<Exit, Failure> {
-    let mut services = file::parse_bytes(&edited.path().to_string_lossy(), &edited.bytes)?;
-    for old in before {
-        let edited = services.iter_mut().filter(|declared| declared.spec.name == old.name);
-        edited.for_each(|declared| keep_ambiguous_zero(old, &mut declared.spec));
-    }
+    let services = file::parse_bytes(&edited.path().to_string_lossy(), &edited.bytes)?;
 
     let is_there = |name: &ServiceName| services.iter().any(|declared| declared.spec.name == *name);
     if let Some(spec) = before.iter().find(|spec| !is_there(&spec.name)) {
@@ -230,20 +234,13 @@ async fn declare_edited(
             ));
         }
     }
-    let options =
-        ApplyOptions { if_revision: Some(revision), scope: ScopeArgs::default(), detach: args.detach };
+    let options = ApplyOptions {
+        if_revision: Some(revision),
+        scope: ScopeArgs::default(),
+        detach: args.detach,
+        replaced_data: Vec::new(),
+    };
     declare(run, &services, Survey::default(), &options).await
-}
-
-/// Muster has written the `confirmed_by = 0` of the draft, so leaving it there is no consent to asynchronous replication.
-fn keep_ambiguous_zero(old: &ServiceSpec, edited: &mut ServiceSpec) {
-    if let Mode::Promotable(before) = old.mode
-        && let Mode::Promotable(after) = &mut edited.mode
-        && before.confirmations == Confirmations::AmbiguousZero
-        && after.confirmations == Confirmations::Stated(0)
-    {
-        after.confirmations = Confirmations::AmbiguousZero;
-    }
 }
 
 fn is_replicated(spec: &ServiceSpec) -> bool {
@@ -268,13 +265,29 @@ fn level(services: &[Declared]) -> u32 {
     services.iter().map(|declared| declared.spec.features()).max().unwrap_or_default()
 }
 
+/// Sends the specs, and asks the operator if they would separate a task from its data.
+async fn submit(
+    run: &mut Run,
+    services: &[Declared],
+    options: &ApplyOptions,
+) -> Result<pb::ApplyReply, Failure> {
+    let request = request(services, options.if_revision);
+    let confirmed = options.replaced_data.join("; ");
+    match run.client.apply(request.clone(), level(services)).await {
+        Err(Failure::Remote { message, .. }) if !confirmed.is_empty() && message == confirmed => {}
+        Err(failure) => data::confirm_refused(run, failure)?,
+        reply => return reply,
+    }
+    run.client.apply(pb::ApplyRequest { replace_data: true, ..request }, level(services)).await
+}
+
 async fn declare(
     run: &mut Run,
     services: &[Declared],
     Survey { pruned: others, warning, .. }: Survey,
     options: &ApplyOptions,
 ) -> Result<Exit, Failure> {
-    let reply = run.client.apply(request(services, options.if_revision), level(services)).await;
+    let reply = submit(run, services, options).await;
     let mut applied = Applied::from(reply.map_err(|failure| with_place(failure, services))?);
     let ports_reported = Instant::now() + PORT_REPORT_TIME;
     let names: Vec<String> = applied.services.iter().map(|service| service.name.clone()).collect();
@@ -350,7 +363,8 @@ async fn problems(
     let own = |status: &pb::ClusterStatus| -> Vec<pb::Problem> {
         // `until_served` has reported the problems of routes, from a later state.
         let problems = status.problems.iter().filter(|it| !health::concerns_routes(&it.kind));
-        problems.filter(|it| !it.advisory && names.contains(it.service.as_str())).cloned().collect()
+        let is_shown = |problem: &pb::Problem| !problem.advisory || has_unprotected_data(status, problem);
+        problems.filter(|it| is_shown(it) && names.contains(it.service.as_str())).cloned().collect()
     };
     let is_changed =
         |name: &str| applied.services.iter().any(|it| it.name == name && it.result != ApplyResult::Unchanged);
@@ -368,6 +382,12 @@ async fn problems(
         problems = own(&status);
     }
     problems.into_iter().map(|problem| problem.message).collect()
+}
+
+/// Whether an advisory problem says that a service has data of which no other host has a copy, unexpectedly.
+fn has_unprotected_data(status: &pb::ClusterStatus, problem: &pb::Problem) -> bool {
+    let is_bound = status.services.iter().any(|it| it.name == problem.service && !it.bound.is_empty());
+    is_bound && [kind::VOLUME_SINGLE_COPY, kind::LOCAL_DATA].contains(&problem.kind.as_str())
 }
 
 /// Waits for the files and the routes of services that run, and warns about the problems of the routes.

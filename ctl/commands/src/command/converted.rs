@@ -1,6 +1,11 @@
 //! `apply`, `plan` and `validate` for services that the `musterctl` program has converted from another format.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use futures::future::LocalBoxFuture;
+use muster_core::data::KnownService;
+use muster_core::id::VolumeName;
 use muster_core::spec::ServiceSpec;
 use muster_proto::v1 as pb;
 
@@ -23,14 +28,40 @@ pub fn existing(run: &mut Run) -> LocalBoxFuture<'_, Result<Vec<ServiceSpec>, Fa
     })
 }
 
-/// Fails if the cluster would refuse these services. Returns those that the operator has agreed to prune.
+/// The services of a project that exist or whose data is kept, and whether the cluster stores the sources of volumes.
+pub fn known<'a>(
+    run: &'a mut Run,
+    project: &str,
+) -> LocalBoxFuture<'a, Result<(Vec<KnownService>, bool), Failure>> {
+    let request = pb::ListServicesRequest { data_of_project: project.to_owned(), ..Default::default() };
+    Box::pin(async move {
+        let reply = run.client.list_services(request).await?;
+        let mut all = Vec::new();
+        for known in reply.known {
+            let mut volumes = BTreeMap::new();
+            for (name, source) in known.volume_sources {
+                let name = VolumeName::new(&name).map_err(|error| Failure::Unreadable(error.to_string()))?;
+                volumes.insert(name, Some(source).filter(|source| !source.is_empty()));
+            }
+            let spec = Arc::new(to_spec(known.spec.unwrap_or_default())?);
+            all.push(KnownService { spec, is_removed: known.removed, volumes });
+        }
+        Ok((all, reply.records_data))
+    })
+}
+
+/// Fails if the cluster would refuse these services, or the operator a change of their storage. Returns those that the operator
+/// has agreed to prune.
 pub fn check<'a>(
     run: &'a mut Run,
     services: Vec<Declared>,
-    options: &'a ApplyOptions,
+    options: &'a mut ApplyOptions,
 ) -> LocalBoxFuture<'a, Result<Vec<String>, Failure>> {
     Box::pin(async move {
-        apply::dry_run(run, &services, options.if_revision).await?;
+        options.replaced_data = apply::dry_run(run, &services, options.if_revision).await?.replaced_data;
+        if !options.replaced_data.is_empty() {
+            service::data::confirm_replacement(run, &options.replaced_data.join("; "))?;
+        }
         apply::confirm_pruning(run, &services, &options.scope).await
     })
 }

@@ -191,7 +191,7 @@ async fn remove_one(run: &mut Run, node: &str, host_is_off: bool) -> Result<pb::
         .filter(|(_, own)| *own == node)
     {
         run.out.warn(&format!(
-            "{id} is pinned to {node}, and stays down after the removal until you run 'musterctl move {id}'"
+            "{id} has its data on {node}, and stays down after the removal until you run 'musterctl move {id}'"
         ));
     }
 

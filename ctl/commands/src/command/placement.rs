@@ -5,7 +5,7 @@ use muster_view::outcome::Outcome;
 use muster_view::plan::Plan;
 use muster_view::state::{PlanAction, ReplicaRole};
 
-use super::service::promotion;
+use super::service::{data, promotion};
 use super::{Run, each_once, find_service};
 use crate::cli::placement::SimulateArgs;
 use crate::cli::placement::{FailoverArgs, MoveArgs};
@@ -97,7 +97,13 @@ async fn place(
         conditions: run.client.conditions(),
         ..Default::default()
     };
-    let reply = run.client.r#move(request).await?;
+    let reply = match run.client.r#move(request.clone()).await {
+        Ok(reply) => reply,
+        Err(failure) => {
+            data::confirm_refused(run, failure)?;
+            run.client.r#move(pb::MoveRequest { leave_data: true, ..request }).await?
+        }
+    };
     let reply = run.client.keep_plan(reply);
     let target = to.unwrap_or("another node");
     let subject = instance.to_string();

@@ -25,6 +25,7 @@ use crate::output::Printer;
 use crate::render::plan::Explanation;
 use crate::wait::service::Instance;
 
+pub mod data;
 mod endpoints;
 mod files;
 pub mod lifecycle;
@@ -115,7 +116,12 @@ pub async fn service(run: &mut Run, verb: ServiceVerb) -> Result<Exit, Failure> 
             apply::plan(run, &files.files, &scope, false).await.map(|_| Exit::Done)
         }
         ServiceVerb::Apply { files, if_revision, scope, detach, dry_run: false } => {
-            apply::apply(run, &files.files, apply::ApplyOptions { if_revision, scope, detach }).await
+            apply::apply(
+                run,
+                &files.files,
+                apply::ApplyOptions { if_revision, scope, detach, replaced_data: Vec::new() },
+            )
+            .await
         }
         ServiceVerb::Plan { files, scope, fail_on_drift } => {
             apply::plan(run, &files.files, &scope, fail_on_drift).await
@@ -141,6 +147,7 @@ pub async fn service(run: &mut Run, verb: ServiceVerb) -> Result<Exit, Failure> 
         ServiceVerb::ResumeFailover(args) => lifecycle::pause_failover(run, &args.services, false).await,
         ServiceVerb::Stop(args) => lifecycle::stop(run, &args.args).await,
         ServiceVerb::Remove(args) => lifecycle::remove(run, &args).await,
+        ServiceVerb::DeleteData(args) => data::delete(run, &args).await,
         ServiceVerb::Logs { instances, task, access, follow, all_hosts, tail, since } => {
             logs::logs(run, logs::Wanted { instances, task, access, follow, all_hosts, tail, since }).await
         }

@@ -288,7 +288,11 @@ async fn remove(run: &mut Run, target: &Target) -> Result<(), Failure> {
     let data = if set.copies.is_empty() {
         format!("{} will be removed, and any pending import cancelled", listed(&names))
     } else if set.retired.is_empty() {
-        format!("all data in {} will be deleted on both hosts", listed(&names))
+        format!(
+            "all data in {} will be deleted on {}",
+            listed(&names),
+            if set.copies.len() == 1 { "its host" } else { "both hosts" }
+        )
     } else {
         let nodes: Vec<String> = set.retired.iter().map(|copy| copy.node.clone()).collect();
         format!(

@@ -217,6 +217,9 @@ fn add_addresses(head: &mut Table, service: &Service) {
         let text = if nodes.is_empty() { "no instance has a node".to_owned() } else { nodes.join(", ") };
         head.row(["pinned".into(), text.into()]);
     }
+    if let Some(why) = &service.bound {
+        head.row(["bound".into(), why.clone().into()]);
+    }
 }
 
 /// The sections below the head of `service show`. Those of a promotable service are abridged, because it has more.

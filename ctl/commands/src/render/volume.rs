@@ -148,7 +148,9 @@ fn properties(set: &VolumeSet, screen: &Screen) -> Table {
     if set.confirmed_state() != set.state {
         row("probes", "both copies are current and connected, but a host has no recent outcome".to_owned());
     }
-    if let Some(port) = set.port {
+    if let Some(directory) = &set.directory {
+        row("directory", directory.clone());
+    } else if let Some(port) = set.port {
         row("port", port.to_string());
         if !set.in_use {
             row(

@@ -8,6 +8,8 @@
 
 mod builds;
 mod databases;
+#[cfg(test)]
+mod edit_tests;
 mod layout;
 mod ports;
 mod secrets;
@@ -21,12 +23,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 pub use builds::Build;
+use muster_core::data::PROJECT_LABEL;
 use muster_core::id::{SecretName, ServiceName};
-use muster_core::spec::ServiceSpec;
 use muster_core::spec::driver::container::{Engine, Pull};
 use muster_core::spec::file::{Choice, ContainerEntry, ServiceFile};
 
 use super::super::Part;
+use super::known::Existing;
 use super::load::Project;
 use super::member::Member;
 use super::networks::Networks;
@@ -35,9 +38,6 @@ use super::replicate::Origin;
 use super::storage::Storage;
 use databases::Database;
 use secrets::Secrets;
-
-/// The label whose value is the name of a service's project.
-pub const PROJECT_LABEL: &str = "compose_project";
 
 /// A project as services, with everything that must precede their `apply`.
 pub struct Deployment {
@@ -81,8 +81,8 @@ impl Deployment {
     }
 }
 
-/// `existing` has the services of the cluster, whose ports are kept or avoided.
-pub fn convert(mut project: Project, folder: &Path, existing: &[ServiceSpec]) -> Result<Deployment, String> {
+/// The names of the data in `existing` are kept, and the ports of its services are kept or avoided.
+pub fn convert(mut project: Project, folder: &Path, existing: &Existing) -> Result<Deployment, String> {
     let name = project.name.clone();
     if name.is_empty() {
         return Err("the project has no name; add a top-level name, or set COMPOSE_PROJECT_NAME".to_owned());
@@ -100,14 +100,17 @@ pub fn convert(mut project: Project, folder: &Path, existing: &[ServiceSpec]) ->
     let builds =
         builds.into_iter().filter(|it| all.iter().any(|member| it.is_image_of(member))).collect::<Vec<_>>();
 
-    let mut warnings = Vec::new();
+    let mut warnings: Vec<String> = project.unread.iter().map(|file| unread_warning(file)).collect();
     let (managed, mut members): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| it.extension.is_managed);
-    let databases =
-        managed.into_iter().map(|it| Database::read(it, &name, &builds, &mut secrets, &mut warnings));
-    let databases = databases.collect::<Result<Vec<_>, _>>()?;
-
-    let origin =
-        Origin { storage: &storage, project: &name, folder, surroundings: volumes::surroundings(folder) };
+    let surroundings = volumes::surroundings(folder);
+    let origin = Origin {
+        storage: &storage,
+        project: &name,
+        folder,
+        surroundings,
+        owner: existing.volume_owner(&name),
+    };
+    let databases = databases::read_all(managed, &origin, existing, &builds, &mut secrets, &mut warnings)?;
     let volumes = volumes::replicate(&mut members, &sizes, &origin, &mut warnings)?;
     if members.iter().any(Member::joins_external_network) {
         members.iter_mut().for_each(|member| member.container_mut().engine = Some(Choice(Engine::Docker)));
@@ -116,7 +119,8 @@ pub fn convert(mut project: Project, folder: &Path, existing: &[ServiceSpec]) ->
     let layout = layout::choose(&name, &mut members, &databases, &mut warnings)?;
     secrets.extract(&mut members, &mut warnings)?;
 
-    let is_new = |service: &str| existing.iter().all(|spec| spec.name.as_str() != service);
+    let specs = existing.all_specs();
+    let is_new = |service: &str| specs.iter().all(|spec| spec.name.as_str() != service);
     let new_databases = databases.iter().filter(|database| is_new(database.service().as_str()));
     let mut data_moves: Vec<String> = new_databases.map(Database::data_move).collect();
     for member in &members {
@@ -124,9 +128,12 @@ pub fn convert(mut project: Project, folder: &Path, existing: &[ServiceSpec]) ->
     }
 
     let managed = databases.iter().map(|it| (it.member.task_name(), it.service().clone())).collect();
-    let mut services = services::build(&name, members, databases, &layout, existing, &mut warnings)?;
+    let mut services = services::build(&name, members, databases, &layout, &specs, &mut warnings)?;
     for part in &mut services {
         volumes.declare(part, &storage, "", &mut Notes::default());
+        if !existing.lacks_sources {
+            volumes.add_sources(part);
+        }
         let service =
             part.entry.name.as_ref().filter(|it| !part.entry.volume.is_empty() && is_new(it.as_str()));
         data_moves.extend(service.map(|service| volumes::data_move(service, &volumes)));
@@ -150,6 +157,10 @@ pub fn convert(mut project: Project, folder: &Path, existing: &[ServiceSpec]) ->
         warnings,
         data_moves,
     })
+}
+
+fn unread_warning(file: &Path) -> String {
+    format!("{} is not read; to merge it, name it with another -f", file.display())
 }
 
 fn losses(notes: &Notes) -> impl Iterator<Item = &String> {

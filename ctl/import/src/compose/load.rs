@@ -31,6 +31,8 @@ pub struct Project {
     pub name: String,
     /// The files that were merged, in order.
     pub files: Vec<PathBuf>,
+    /// The files that `docker compose` would also read without `-f`.
+    pub unread: Vec<PathBuf>,
     /// The top-level keys.
     pub model: Table,
     /// The project's variables.
@@ -66,7 +68,8 @@ pub fn project(path: &Path, content: &str, mut variables: Variables) -> Result<P
     merged_project(files, documents, directory, variables)
 }
 
-/// Loads the project of these files. A single one brings its override file, and `env_files` replace `.env`.
+/// Loads the project of these files and no others, as `docker compose -f` does.
+/// `env_files` replace `.env`.
 pub fn project_of(
     paths: &[PathBuf],
     env_files: &[PathBuf],
@@ -83,9 +86,14 @@ pub fn project_of(
         add_env_file(file, &mut variables)?;
     }
 
-    let files = if let [only] = paths { files_of(only, directory, &mut variables)? } else { paths.to_vec() };
-    let documents = files.iter().map(|file| parse_at(file)).collect::<Result<_, _>>()?;
-    merged_project(files, documents, directory, variables)
+    let mut unread = if let [only] = paths {
+        files_of(only, directory, &mut variables).unwrap_or_default()
+    } else {
+        Vec::new()
+    };
+    unread.retain(|file| !paths.contains(file));
+    let documents = paths.iter().map(|file| parse_at(file)).collect::<Result<_, _>>()?;
+    Ok(Project { unread, ..merged_project(paths.to_vec(), documents, directory, variables)? })
 }
 
 fn merged_project(
@@ -111,7 +119,7 @@ fn merged_project(
     let mut loader = Loader { variables, files_read: files.len() };
     let base = files.first().and_then(|first| first.parent()).unwrap_or(directory);
     let model = Table::of(&loader.merged(documents, base, 0)?).unwrap_or_default();
-    Ok(Project { name, files, model, variables: loader.variables })
+    Ok(Project { name, files, unread: Vec::new(), model, variables: loader.variables })
 }
 
 fn add_env_file(path: &Path, variables: &mut Variables) -> Result<(), String> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use muster_commands::cli::compose::Replicate;
+use muster_core::data::KnownService;
 use muster_core::id::VolumeName;
 use muster_core::spec::file::{Choice, ModeName, MountEntry, Size, TaskEntry, VolumeEntry};
 use muster_core::spec::local_data::HostVolume;
@@ -11,6 +12,7 @@ use muster_core::spec::volume::MAX_VOLUMES;
 
 use super::super::{Part, service_name, shell_quoted};
 use super::files;
+use super::known::{self, WantedVolume};
 use super::member::Member;
 use super::notes::Notes;
 use super::storage::{self, Storage};
@@ -24,6 +26,8 @@ const NAME_CHARS_MAX: usize = 40;
 pub struct Plan {
     /// By the name of the engine's volume, or by the directory.
     volumes: BTreeMap<String, (VolumeName, Size)>,
+    /// The [`Origin::identity`] of each volume's source.
+    identities: BTreeMap<VolumeName, String>,
 }
 
 /// The project as far as it determines the names of its data.
@@ -33,6 +37,8 @@ pub struct Origin<'a> {
     pub folder: &'a Path,
     /// A further directory that is left out of the names of volumes.
     pub surroundings: &'a Path,
+    /// The service that has the project's volumes in the cluster.
+    pub owner: Option<&'a KnownService>,
 }
 
 impl Origin<'_> {
@@ -42,11 +48,17 @@ impl Origin<'_> {
         source == given || path == Path::new(source) || self.storage.source_named(given) == Some(source)
     }
 
-    fn volume_name(
-        &self,
-        source: &str,
-        taken: &BTreeMap<String, (VolumeName, Size)>,
-    ) -> Result<VolumeName, String> {
+    /// Names a source independently of the place of the project's directory.
+    pub fn identity(&self, source: &str) -> String {
+        let path = Path::new(source);
+        match (path.strip_prefix(self.folder), path.strip_prefix(self.surroundings)) {
+            (Ok(relative), _) => format!("./{}", relative.display()),
+            (_, Ok(relative)) => format!("../{}", relative.display()),
+            _ => source.to_owned(),
+        }
+    }
+
+    fn wanted_volume(&self, source: &str, members: &[Member]) -> WantedVolume {
         let path = Path::new(source);
         let short = match path.strip_prefix(self.folder).or_else(|_| path.strip_prefix(self.surroundings)) {
             Ok(relative) => relative.to_str().unwrap_or_default(),
@@ -54,13 +66,18 @@ impl Origin<'_> {
         };
         let short: String = short.chars().take(NAME_CHARS_MAX).collect();
         let base = service_name(&short).map_or_else(|_| "data".to_owned(), |name| name.to_string());
-        let mut name = base.clone();
-        let mut number = 1;
-        while taken.values().any(|(other, _)| other.as_str() == name) {
-            number += 1;
-            name = format!("{base}-{number}");
+
+        let mut mounts = Vec::new();
+        for member in members {
+            let entries = member
+                .container()
+                .volumes
+                .iter()
+                .filter_map(|entry| entry.strip_prefix(source)?.strip_prefix(':'));
+            let targets = entries.filter_map(|rest| rest.split(':').next());
+            mounts.extend(targets.map(|target| (member.task_name(), target.to_owned())));
         }
-        VolumeName::new(&name).map_err(|error| error.to_string())
+        WantedVolume { source: self.identity(source), base, mounts }
     }
 }
 
@@ -71,6 +88,10 @@ fn host_volumes(task: &TaskEntry) -> impl Iterator<Item = HostVolume<'_>> {
     };
     let volumes = task.container.iter().flat_map(|container| &container.volumes);
     volumes.filter_map(move |volume| HostVolume::parse(volume, is_mounted))
+}
+
+fn is_below(source: &str, directory: &str) -> bool {
+    source.strip_prefix(directory).is_some_and(|below| below.starts_with('/'))
 }
 
 /// Whether a path is a file or a socket on this host. Compose creates a missing path as a directory.
@@ -114,7 +135,7 @@ impl Plan {
             ));
         }
         let default = options.iter().rfind(|option| option.source.is_none());
-        let mut plan = Self { volumes: BTreeMap::new() };
+        let mut sizes = BTreeMap::<&str, Size>::new();
         // A directory sorts before its contents.
         for (&source, &is_data) in &sources {
             let is_own = |option: &&Replicate| {
@@ -123,7 +144,7 @@ impl Plan {
             let own = options.iter().rfind(is_own);
             if own.is_none() && !is_data
                 || own.is_some_and(|option| option.size.is_none())
-                || plan.find(source).is_some()
+                || (!is_file(source) && sizes.keys().any(|directory| is_below(source, directory)))
             {
                 continue;
             }
@@ -139,9 +160,10 @@ impl Plan {
                     "{source} has no size; pass --replicate SIZE, or --replicate {shown}=no"
                 ));
             };
-            let name = origin.volume_name(source, &plan.volumes)?;
-            plan.volumes.insert(source.to_owned(), (name, size));
+            sizes.insert(source, size);
         }
+
+        let plan = Self::named(&sizes, members, origin)?;
         if plan.volumes.len() > MAX_VOLUMES {
             return Err(format!(
                 "the project needs {} volumes, but a service has at most {MAX_VOLUMES}; pass --replicate SOURCE=no for caches and \
@@ -151,6 +173,26 @@ impl Plan {
             ));
         }
         Ok(plan)
+    }
+
+    fn named(sizes: &BTreeMap<&str, Size>, members: &[Member], origin: &Origin<'_>) -> Result<Self, String> {
+        let wanted = sizes.keys().map(|source| origin.wanted_volume(source, members)).collect();
+        let names = known::volume_names(wanted, origin.owner)?;
+        let mut plan = Self { volumes: BTreeMap::new(), identities: BTreeMap::new() };
+        for (source, size) in sizes {
+            let identity = origin.identity(source);
+            let Some(name) = names.get(&identity) else { continue };
+            plan.volumes.insert((*source).to_owned(), (name.clone(), *size));
+            plan.identities.insert(name.clone(), identity);
+        }
+        Ok(plan)
+    }
+
+    /// States the source of each volume, by which the next conversion finds it.
+    pub fn add_sources(&self, part: &mut Part) {
+        for volume in &mut part.entry.volume {
+            volume.source = volume.name.as_ref().and_then(|name| self.identities.get(name)).cloned();
+        }
     }
 
     /// The volume that holds a source, and the source's path in that volume.

@@ -74,6 +74,7 @@ impl Service {
             services,
             plan,
             warnings: Vec::new(),
+            replaced_data: Vec::new(),
         }))
     }
 

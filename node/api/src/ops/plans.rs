@@ -65,6 +65,7 @@ pub(super) fn apply(
         services: declared.collect(),
         plan: Some(reply(state, &items, tally(&items, "nothing to change", budget), budget)),
         warnings: services::warnings(state, &specs),
+        replaced_data: super::data::replacements(state, &specs),
     })
 }
 

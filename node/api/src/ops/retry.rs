@@ -43,7 +43,13 @@ impl FromRecord for v1::ApplyReply {
             }
             ReplyValue::Nothing | ReplyValue::Node(_) | ReplyValue::Session(_) => Vec::new(),
         };
-        Self { revision: reply.revision.0, services, plan: None, warnings: Vec::new() }
+        Self {
+            revision: reply.revision.0,
+            services,
+            plan: None,
+            warnings: Vec::new(),
+            replaced_data: Vec::new(),
+        }
     }
 }
 

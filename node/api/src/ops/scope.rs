@@ -52,6 +52,7 @@ impl Scoped for v1::ListProcessesRequest {
 
 impl Scoped for v1::ListServicesRequest {
     fn restrict(&mut self, scope: &TokenScope, _: &State) -> Result<(), Refusal> {
+        self.data_of_project.clear();
         restrict_names(&mut self.names, scope)
     }
 }

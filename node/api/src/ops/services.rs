@@ -46,6 +46,9 @@ impl Operations {
 
         let specs = specs(&self.state(), request.services)?;
         Box::pin(self.check_certificates(context, &specs)).await?;
+        if !request.replace_data {
+            Box::pin(self.check_keeps_data(context, &specs)).await?;
+        }
         let mut warnings = warnings(&self.state(), &specs);
         warnings.extend(port_warnings(&self.state(), &specs, &self.handles.balancer_addresses));
 
@@ -153,6 +156,11 @@ impl Operations {
                 "has no failures".into(),
             ),
         };
+        let is_rollback = matches!(command, Command::RollbackService { .. } | Command::RollbackTo { .. });
+        if is_rollback && !request.replace_data {
+            Box::pin(self.check_rollback_keeps_data(context, &name, &command)).await?;
+        }
+
         let done = format!("service {name} {done}");
         let warnings = warnings_for(&self.state(), &name, &command);
         let mut reply = self.act(context, id, command, done, format!("service {name} {nothing}")).await?;
@@ -244,6 +252,10 @@ impl Operations {
         if state.is_pinned(&name) {
             return self.move_pinned(context, state, slot, request).await;
         }
+        if let Some(home) = state.home_of(&slot) {
+            return self.move_bound(context, state, slot, home, request).await;
+        }
+
         let to = convert::optional_node(state, &request.to)?;
         let current = state.slots.get(&slot).and_then(|s| s.current()).filter(|p| p.session.is_some());
         let from = current.map(|p| p.node);
@@ -497,29 +509,10 @@ fn warnings_for(state: &State, name: &ServiceName, command: &Command) -> Vec<Str
         warnings.extend(super::view::switchover_warnings(state, name, None));
     }
     if matches!(command, Command::RemoveService { .. }) {
-        warnings.extend(kept_data_warning(state, name));
+        warnings.extend(state.describe_kept_data(name));
         warnings.extend(super::volumes::kept_warning(state, name));
     }
     warnings
-}
-
-/// Says where the data of a database remains after its removal.
-fn kept_data_warning(state: &State, name: &ServiceName) -> Option<String> {
-    let task = state.services.get(name)?.spec.replicated_task()?;
-    let data = match task.driver.as_postgres() {
-        Some(postgres) => &postgres.data,
-        None => &task.role.as_ref()?.data,
-    };
-    let members = state.replica_sets.get(name)?.members.values();
-    let nodes: Vec<String> = members.filter_map(|member| Some(state.name_of(member.node?))).collect();
-    if nodes.is_empty() {
-        return None;
-    }
-    Some(format!(
-        "the data of {name} is kept on {}; to delete it, remove {data} and {data}.muster there, and any separate \
-         directories for WAL, tablespaces and old data",
-        nodes.join(", ")
-    ))
 }
 
 #[cfg(test)]

@@ -119,6 +119,17 @@ impl Operations {
         state: Arc<State>,
         request: v1::ListServicesRequest,
     ) -> Result<v1::ListServicesReply, ApiError> {
+        if !request.data_of_project.is_empty() {
+            let known = super::data::known_services(&state, &request.data_of_project);
+            let records_data = state.has_features(muster_core::state::features::LEVEL_20_DATA_RECORDS);
+            return Ok(v1::ListServicesReply {
+                known,
+                records_data,
+                revision: state.revision.0,
+                ..Default::default()
+            });
+        }
+
         let state = state.reported();
         let mut names = Vec::with_capacity(request.names.len());
         for name in &request.names {

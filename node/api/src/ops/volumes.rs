@@ -47,6 +47,7 @@ impl Summarize for v1::AdministerVolumeRequest {
             }
             Some(AdminAct::Restore(_)) => CallSummary::new("volume restore", target),
             Some(AdminAct::Remove(_)) => CallSummary::new("volume remove", target),
+            Some(AdminAct::DeleteData(_)) => CallSummary::new("service delete-data", target),
             None => CallSummary::new("volume", target),
         })
     }
@@ -90,7 +91,7 @@ impl Operations {
         .await
     }
 
-    /// Accepts a loss of writes, records an import or a restore, or removes volumes.
+    /// Accepts a loss of writes, records an import or a restore, or deletes volumes or all data of a removed service.
     pub(crate) async fn administer_volume(
         &self,
         context: &CallContext,
@@ -99,7 +100,8 @@ impl Operations {
         context.summarize(&request);
         self.on_leader(context, CallKind::Write, request, |state, request| async move {
             let volumes = Volumes::of(&state, &request.service, &request.volume)?;
-            let prepared = match convert::required(request.act, "act")? {
+            let prepared = match convert::required(request.act.clone(), "act")? {
+                AdminAct::DeleteData(_) => return self.delete_data(context, &state, &request).await,
                 AdminAct::AcceptLoss(node) => volumes.accept_loss(&node)?,
                 AdminAct::ImportData(import) => volumes.import(import)?,
                 AdminAct::Restore(snapshot) => volumes.restore(Revision(snapshot))?,
@@ -346,6 +348,6 @@ pub(super) fn explain_creation(state: &State, specs: &[ServiceSpec], items: &mut
 pub(super) fn kept_warning(state: &State, service: &ServiceName) -> Option<String> {
     state.volumes.sets.get(service).filter(|set| !set.copies.is_empty())?;
     Some(format!(
-        "the volumes of {service} are kept; to delete their data, run 'musterctl volume remove {service}'"
+        "the volumes of {service} are kept; to delete their data, run 'musterctl service delete-data {service}'"
     ))
 }

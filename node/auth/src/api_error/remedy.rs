@@ -116,6 +116,11 @@ pub const REMEDIES: &[(&str, &str)] = &[
     ("MU1082", "'musterctl hook list' shows the hooks"),
     ("MU1083", "use a new Idempotency-Key for each operation, and the same one only to retry it"),
     ("MU1089", "'musterctl backup status' shows the backups and restores"),
+    (
+        "MU1090",
+        "undo that change to keep the data in use, or confirm it with --yes; the present data is not deleted",
+    ),
+    ("MU1091", "'musterctl check' lists the data of removed services"),
     ("MU1084", "'musterctl job history JOB' lists the runs of a job"),
     ("MU1085", "'musterctl volume show SERVICE' shows the state of each copy"),
     ("MU1086", "'musterctl volume list' shows the volumes"),

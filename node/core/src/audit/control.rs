@@ -72,6 +72,9 @@ pub(super) fn describe(state: &State, command: &Command) -> Option<Act> {
         }
         Command::Promotion { service, command } => describe_promotion(state, service, command)?,
         Command::Repository(command) => describe_repository(command)?,
+        Command::Data(crate::data::DataCommand::Delete(service)) => {
+            ("service delete-data", service.to_string())
+        }
         Command::Bearer(command) => describe_bearer(state, command),
         Command::Image { service, command } => describe_image(service, command),
         Command::Hook(HookCommand::Put(hook)) => ("hook add", hook.name.clone()),

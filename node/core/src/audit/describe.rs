@@ -94,7 +94,7 @@ impl Act {
             Command::RemoveSecret { name, forced } => {
                 Self::new("secret remove", if *forced { format!("{name} force") } else { name.to_string() })
             }
-            Command::Voting(_) | Command::Lease(_) | Command::Backup(_) | Command::Repository(_) | Command::Restore(_) | Command::Drill(_) | Command::Fence(_) | Command::Promotion { .. } | Command::Bearer(_) | Command::Image { .. } | Command::Hook(_) | Command::Scaling { .. } | Command::FilesChanged { .. } | Command::Job { .. } | Command::Volume(_) | Command::Ingress(_) | Command::PutIngressSecret(_) => {
+            Command::Voting(_) | Command::Lease(_) | Command::Backup(_) | Command::Repository(_) | Command::Restore(_) | Command::Drill(_) | Command::Fence(_) | Command::Promotion { .. } | Command::Bearer(_) | Command::Image { .. } | Command::Hook(_) | Command::Scaling { .. } | Command::FilesChanged { .. } | Command::Job { .. } | Command::Volume(_) | Command::Data(_) | Command::Ingress(_) | Command::PutIngressSecret(_) => {
                 return super::control::describe(state, command);
             }
             Command::IfUnchanged { command, .. } => return Self::of(state, actor, command),

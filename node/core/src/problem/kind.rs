@@ -291,9 +291,12 @@ problem_kinds! {
     /// A file of a running task cannot be rendered, validated or written, or the task cannot be reloaded; or the files of an
     /// ended task cannot be removed.
     FILE_FAILED = "file_failed": Host, Warning, None, Step("see 'musterctl service files SERVICE'");
-    /// A service could move away from the [data on its host](../concepts/placement.md#local-data). Advisory if it is pinned to
-    /// one node.
+    /// A service has [data on its host](../concepts/placement.md#local-data). Advisory if it is bound or pinned to its nodes.
     LOCAL_DATA = "local_data": Host, Warning, None, InMessage;
+    /// A removed service has left a database or local data, which the cluster [keeps](../concepts/data.md).
+    DATA_UNUSED = "data_unused": Host, Advice, None, InMessage;
+    /// Hosts have not finished a `service delete-data` yet.
+    DATA_DELETING = "data_deleting": Host, Advice, None, InMessage;
     /// The backend of a route, or a promotable service or its published port, listens on a public address of the host. Muster
     /// does not inspect firewalls. A host reports at most four such ports.
     PUBLIC_PORT = "public_port": Host, Advice, None, InMessage;
@@ -317,9 +320,6 @@ problem_kinds! {
     /// The primary commits with fewer confirmations than declared: after an adoption or a forced promotion, or with `when_alone
     /// = "go-on"`.
     CONFIRMATIONS_REDUCED = "confirmations_reduced": Promotable, Warning, None, InMessage;
-    /// A service has standbys, but commits wait for none of them, and no file has asked for that. Versions up to 0.5.0 kept
-    /// `confirmed_by = 0` when a database grew from one instance.
-    COMMITS_UNCONFIRMED = "commits_unconfirmed": Promotable, Warning, None, InMessage;
     /// No standby would be promoted if the primary's host failed now, or a standby has failed a probe. Advisory if `count` is 1.
     CANNOT_FAIL_OVER = "cannot_fail_over": Promotable, Warning, None, InMessage;
     /// A service has copies in several zones, and would accept no writes after the [loss of

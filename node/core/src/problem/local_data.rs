@@ -1,11 +1,14 @@
 //! Assesses services whose data does not move with them.
 
+use std::collections::BTreeSet;
+
 use super::{Problem, kind};
 use crate::command::Role;
+use crate::id::ServiceName;
 use crate::spec::selector::{NODE_LABEL, Requirement};
 use crate::spec::{Labels, Mode, ServiceSpec};
-use crate::state::State;
 use crate::state::node::Node;
+use crate::state::{State, features};
 
 /// A service with data on its host.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +32,10 @@ impl<'a> LocalData<'a> {
             let pinning = state.pinning(&spec.name)?;
             let node = state.nodes.get(&pinning.node_of(0)?)?;
             return Some(Self { spec, name: None, pinned_to: Some(node) });
+        }
+        // The first start binds it, which has a problem of its own.
+        if state.has_features(features::LEVEL_20_DATA_RECORDS) {
+            return None;
         }
         let name = Some(spec.local_data().next()?);
         let partners = spec.placement.with.iter().filter_map(|name| state.services.get(name));
@@ -83,9 +90,64 @@ impl<'a> LocalData<'a> {
 }
 
 impl State {
-    /// Whether a service may run only on the node that holds its data, so that it is not expected to fail over.
+    /// Whether a service may run only on the nodes that hold its data, so that it is not expected to fail over.
     #[must_use]
     pub fn is_pinned_to_data(&self, spec: &ServiceSpec) -> bool {
-        LocalData::of(self, spec).is_some_and(|data| data.pinned_to.is_some())
+        !self.homes_of(&spec.name).is_empty()
+            || LocalData::of(self, spec).is_some_and(|data| data.pinned_to.is_some())
+    }
+
+    /// The advice for a service whose instances are bound by their local data.
+    #[must_use]
+    pub fn binding_problem(&self, spec: &ServiceSpec) -> Option<Problem> {
+        let service = &spec.name;
+        let nodes: BTreeSet<String> =
+            self.homes_of(service).iter().filter_map(|(_, home)| Some(self.name_of(home.node()?))).collect();
+        let data = self.describe_local_data(spec);
+        if nodes.is_empty() || data.is_empty() {
+            return None;
+        }
+        let message = format!(
+            "service {service} is bound to {} by its data in {data}, and does not fail over; {}",
+            Vec::from_iter(nodes).join(", "),
+            self.unbinding_remedy(spec)
+        );
+        Some(Problem::new(kind::LOCAL_DATA, message).of(service))
+    }
+
+    /// Says where a service's data stays after its removal, and how to delete it. Volumes have a message of their own.
+    #[must_use]
+    pub fn describe_kept_data(&self, service: &ServiceName) -> Option<String> {
+        let kept = self.kept_data(service)?;
+        let nodes: Vec<String> =
+            kept.nodes.iter().filter_map(|node| Some(self.node_name(*node)?.to_string())).collect();
+        let place = if nodes.is_empty() { "hosts that have left".to_owned() } else { nodes.join(", ") };
+        Some(format!(
+            "the data of {service} is kept on {place}: {}; the same file finds it again, and 'musterctl service delete-data \
+             {service}' deletes it",
+            kept.parts.join(", ")
+        ))
+    }
+
+    /// The advice for the data of removed services, and for data that hosts have yet to delete.
+    #[must_use]
+    pub fn unused_data_problems(&self) -> Vec<Problem> {
+        let mut found = Vec::new();
+        for service in self.removed_services() {
+            found.extend(
+                self.describe_kept_data(service)
+                    .map(|message| Problem::new(kind::DATA_UNUSED, message).of(service)),
+            );
+        }
+        for ((service, _), deletion) in &self.data.deletions {
+            let nodes: Vec<String> = deletion.nodes.iter().map(|node| self.name_of(*node)).collect();
+            let message = format!(
+                "the data of the removed service {service} is not deleted yet on {}; if that lasts, start those hosts, or see the \
+                 logs of their agents",
+                nodes.join(", ")
+            );
+            found.push(Problem::new(kind::DATA_DELETING, message).of(service));
+        }
+        found
     }
 }

@@ -10,7 +10,7 @@ use crate::spec::file::Size;
 use crate::state::{State, labels};
 use crate::volume::choice::Choice;
 use crate::volume::report::{CopyReport, Disk, Link, Pool};
-use crate::volume::{Volume, VolumeCopy, VolumeSet};
+use crate::volume::{Conversion, Volume, VolumeCopy, VolumeSet, local};
 
 /// The used share of a file system from which it is reported, in percent.
 pub const NEARLY_FULL_PERCENT: u64 = 90;
@@ -143,14 +143,23 @@ impl State {
         self.services.get(service).is_some_and(|it| it.spec.waits_for_both_copies())
     }
 
+    /// V18: whether new volumes have a host without DRBD, and only wait for the reports of the others.
+    fn may_become_local(&self, service: &ServiceName, set: &VolumeSet) -> bool {
+        set.copies.is_empty()
+            && Choice::new(self, service, set).ranked(None).iter().any(|it| self.lacks_drbd(*it))
+    }
+
     /// A host that cannot store copies matters only if it has one, or if a service needs another host.
     fn pool_problems(&self) -> Vec<VolumeProblem> {
         let sets = || self.volumes.sets.iter();
+        let replicated = || sets().filter(|(_, set)| !set.is_local);
         let holders: BTreeSet<NodeId> =
-            sets().flat_map(|(_, set)| &set.copies).map(|copy| copy.id.node).collect();
+            replicated().flat_map(|(_, set)| &set.copies).map(|copy| copy.id.node).collect();
         let has_left = |copy: &VolumeCopy| !self.nodes.contains_key(&copy.id.node);
-        let lacking = sets().filter(|(_, set)| set.copies.is_empty() || set.copies.iter().any(has_left));
+        let lacking =
+            replicated().filter(|(_, set)| set.copies.is_empty() || set.copies.iter().any(has_left));
         let waiting: Vec<&ServiceSpec> = lacking
+            .filter(|(name, set)| !self.may_become_local(name, set))
             .filter_map(|(name, _)| self.services.get(name).filter(|it| it.wanted))
             .map(|it| it.spec.as_ref())
             .collect();
@@ -166,7 +175,8 @@ impl State {
             if let Some(error) = error
                 && (holders.contains(&node) || waiting.iter().any(suits))
             {
-                let message = format!("{name} cannot store volumes: {error}");
+                let verb = if pool.lacks_drbd { "replicate" } else { "store" };
+                let message = format!("{name} cannot {verb} volumes: {error}");
                 found.push(VolumeProblem::new(kind::VOLUME_POOL, None, Some(node), message));
             }
             if let Some(why) = undeleted {
@@ -267,7 +277,10 @@ impl<'a> Assessment<'a> {
         let mut copies: Vec<&VolumeCopy> = self.set.copies.iter().collect();
         copies.sort_by_key(|copy| state.session_of(copy.id.node).is_some());
         let obstacles: Vec<String> = copies.into_iter().map(obstacle).collect::<Option<_>>()?;
-        let message = format!("service {service} waits for its volumes: {}", obstacles.join(", and "));
+        let mut message = format!("service {service} waits for its volumes: {}", obstacles.join(", and "));
+        if state.local_volume_host(service).is_some_and(|host| state.session_of(host).is_none()) {
+            message += &format!("; if it does not return, {}", local::restore_remedy(service));
+        }
         Some(self.problem(kind::VOLUME_UNAVAILABLE, None, message))
     }
 
@@ -324,7 +337,7 @@ impl<'a> Assessment<'a> {
     fn refused_second_copy(&self) -> Option<VolumeProblem> {
         let state = self.state;
         let service = self.service;
-        let own = self.set.single_copy()?.id.node;
+        let own = self.set.single_copy().filter(|_| !self.set.is_local)?.id.node;
         self.spec?;
 
         let choice = Choice::new(state, service, self.set);
@@ -333,6 +346,7 @@ impl<'a> Assessment<'a> {
             return None;
         }
         let other = choice.admitted().find(|node| node.id != own && node.has_been_alive())?;
+
         let why = choice.objection(other).or_else(|| choice.mismatch(other.id, own))?;
         let message = format!(
             "the volumes of {service} have no redundancy: their only copy is on {}, and {} {why}; correct that, and it gets a \
@@ -346,6 +360,18 @@ impl<'a> Assessment<'a> {
     fn single_copy(&self) -> Option<VolumeProblem> {
         let name = self.state.name_of(self.set.single_copy()?.id.node);
         let service = &self.spec?.name;
+        if self.set.is_local {
+            let message = format!(
+                "the volumes of {service} are not redundant: they are directories on {name}, which bind the service to that host \
+and are lost with its disk; {}",
+                self.state.replication_remedy(service)
+            );
+            let is_advisory = !matches!(self.set.conversion, Some(Conversion::Failed(_)));
+            return Some(VolumeProblem {
+                is_advisory,
+                ..self.problem(kind::VOLUME_SINGLE_COPY, None, message)
+            });
+        }
         let message = format!(
             "the volumes of {service} have only one copy, so their data is lost with the disk of {name}; add a host, which then \
              gets a second copy"
@@ -409,7 +435,8 @@ impl<'a> Assessment<'a> {
             let (node, cause) = self.failures(probe).pop()?;
             let name = self.state.name_of(node);
             let message = format!(
-                "the {probe} probe has failed on {name}: {cause}; delete files, or apply a larger size"
+                "the {probe} probe has failed on {name}: {cause}; delete files, or {}",
+                if self.set.is_local { "enlarge the disk" } else { "apply a larger size" }
             );
             Some(self.problem(kind, None, message))
         })
@@ -425,8 +452,15 @@ impl<'a> Assessment<'a> {
         let service = self.service;
         let name = &volume.name;
         let size = Size(volume.agreed_bytes);
-        let message =
-            format!("volume {service}/{name} is {extent}; delete files, or apply a size above {size}");
+        let message = match self.set.single_copy().filter(|_| self.set.is_local) {
+            Some(copy) => format!(
+                "the disk of volume {service}/{name} on {} is {extent}; delete files, or enlarge the disk",
+                self.state.name_of(copy.id.node)
+            ),
+            None => {
+                format!("volume {service}/{name} is {extent}; delete files, or apply a size above {size}")
+            }
+        };
         Some(self.problem(kind, None, message))
     }
 
@@ -488,12 +522,15 @@ impl<'a> Assessment<'a> {
 
     fn unused(&self) -> Option<VolumeProblem> {
         let service = self.service;
-        let size = Size(self.set.bytes());
+        let space = match self.set.single_copy().filter(|_| self.set.is_local) {
+            Some(copy) => format!("are on {}", self.state.name_of(copy.id.node)),
+            None => format!("take {} on each of their hosts", Size(self.set.bytes())),
+        };
         self.spec.is_none().then(|| {
-            let message = format!(
-                "no service uses the volumes of {service}, which take {size} on each of their hosts; apply the service again, or \
-                 delete their data with 'musterctl volume remove {service} --yes'"
-            );
+let message = format!(
+"no service uses the volumes of {service}, which {space}; apply the service again, or delete their data with \
+'musterctl volume remove {service} --yes'"
+);
             self.problem(kind::VOLUME_UNUSED, None, message).advisory()
         })
     }

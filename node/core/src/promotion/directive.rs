@@ -34,6 +34,8 @@ pub struct Directive {
     pub read_only: BTreeMap<MemberId, Duration>,
     /// A request to copy the data again; 0: none.
     pub reinit: u64,
+    /// [`ReplicaSet::accepted_loss`].
+    pub accepted_loss: u64,
     /// [`ReplicaSet::next_member`]. The runner stores it before it acts (P13).
     pub next_member: MemberId,
     /// The latest mark that the member has reported (P7).
@@ -169,6 +171,7 @@ impl ReplicaSet {
             quorum: self.active_quorum().clone(),
             read_only: self.read_only_members(),
             reinit: member.reinit,
+            accepted_loss: self.accepted_loss,
             disk_mark: member.report.disk_mark,
             // P15: the higher number marks data that may be superseded, so that no restored set elects it.
             next_member: self.next_member.saturating_add(self.is_offline_for_upgrade().into()),

@@ -80,6 +80,14 @@ impl Notes {
         Some(FormerRole { timeline, was_primary })
     }
 
+    /// Whether the copy may have acknowledged writes that an operator has given up, so that it must never be deleted automatically.
+    #[must_use]
+    pub fn may_have_lost_writes(&self, directive: &Directive) -> bool {
+        let known =
+            self.former_role().map(|role| role.timeline).max(self.copied.map(|copied| copied.timeline));
+        known.unwrap_or(0) < directive.accepted_loss
+    }
+
     /// The finished copy that a new run may use, although it has not streamed yet.
     #[must_use]
     pub fn resumable_copy(&self, data: Data) -> Option<Copied> {

@@ -204,8 +204,12 @@ impl State {
 
     fn test_job_objection(&self, service: &ServiceName, node: NodeId) -> Option<&'static str> {
         let (primary, mut hosts) = self.data_hosts(service);
+        if self.local_volume_host(service).is_some() {
+            hosts.extend(
+                self.hosts_for_local_restore(service).into_iter().filter(|host| Some(*host) != primary),
+            );
+        }
         hosts.retain(|host| self.can_run_data_jobs(*host));
-
         if !hosts.contains(&node) {
             return Some("has no data of the service");
         }

@@ -71,7 +71,7 @@ impl State {
 
     /// A5: a service whose backups work may have further data, which they do not cover.
     fn partial_backup_problem(&self, service: &ServiceName) -> Option<Problem> {
-        if !self.services.get(service)?.spec.has_data_on_hosts() {
+        if !self.services.get(service)?.spec.has_data_on_hosts() && self.homes_of(service).is_empty() {
             return None;
         }
 

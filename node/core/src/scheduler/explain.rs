@@ -14,6 +14,7 @@ use super::plan;
 use super::plan_context::PlanContext;
 use super::preempt::why_no_preemption;
 use super::refused::{Refused, ago, span};
+use crate::data::Home;
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::{ActionKind, Plan};
 use crate::reason::{Cause, Reason};
@@ -197,7 +198,10 @@ fn why_kept(context: &PlanContext<'_>, slot: &SlotId, placement: &Placement) -> 
             context.name(placement.node),
             ago(context.now.since(since))
         ),
-        Phase::Orphaned { since } => why_awaited(context, slot, placement.node, since),
+        Phase::Orphaned { since } => context
+            .state
+            .describe_binding(slot)
+            .unwrap_or_else(|| why_awaited(context, slot, placement.node, since)),
         Phase::Revoking { target: Some(target), .. } if is_bound && target.node == placement.node => {
             "is being restarted".to_owned()
         }
@@ -225,6 +229,8 @@ fn why_active_stays(context: &PlanContext<'_>, slot: &SlotId, placement: &Placem
             format!("{node} is being drained; {obstacle}")
         } else if context.state.job(&slot.service).is_some() {
             format!("{node} is being drained; the run may finish until the drain's deadline")
+        } else if let Some(binding) = context.state.describe_binding(slot) {
+            format!("{node} is being drained, but {binding}")
         } else {
             format!("{node} is being drained, but no other node can take it now")
         };
@@ -333,7 +339,13 @@ fn why_no_node(context: &PlanContext<'_>, slot: &SlotId, candidates: &[Candidate
     if state.has_lost_its_node(slot) {
         return why_not_replaced(state, slot);
     }
-    if let Some(own) = state.node_with_data(slot) {
+    let home = state.home_of(slot);
+    if home.is_some_and(|home| home.node().is_none_or(|node| !state.is_live(node)))
+        && let Some(binding) = state.describe_binding(slot)
+    {
+        return binding;
+    }
+    if let Some(own) = state.node_with_data(slot).or(home.and_then(Home::node)) {
         return format!("its data is on {}, which cannot take it", context.name(own));
     }
     let volume_hosts = state.volume_hosts(&slot.service);
@@ -408,6 +420,12 @@ fn why_stuck(state: &State, context: &PlanContext<'_>, slot: &SlotId, node: Node
         return None;
     }
 
+    if let Some(binding) =
+        state.describe_binding(slot).or_else(|| state.describe_local_volumes(&slot.service))
+    {
+        return Some(binding);
+    }
+
     let volume_hosts = state.volume_hosts(&slot.service);
     if !volume_hosts.is_empty()
         && let Some(set) = state.volumes.sets.get(&slot.service)
@@ -439,6 +457,12 @@ fn with_replacement(state: &State, slot: &SlotId) -> Option<(State, SlotId)> {
         let mut trial = state.clone();
         let service = Arc::make_mut(trial.services.get_mut(&slot.service)?);
         service.pinning.nodes.remove(&slot.index);
+        return Some((trial, slot.clone()));
+    }
+
+    if state.home_of(slot).is_some() {
+        let mut trial = state.clone();
+        Arc::make_mut(trial.data.services.get_mut(&slot.service)?).homes.remove(&slot.index);
         return Some((trial, slot.clone()));
     }
 

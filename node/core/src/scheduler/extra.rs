@@ -15,7 +15,7 @@ use crate::state::slot::{Phase, Placement};
 /// Starts the extra instance if there is none, and returns whether restarts must wait for it. They do not if no node can take it.
 pub(super) fn is_awaited(context: &mut PlanContext<'_>, service: &Service) -> bool {
     let Mode::Replicated { count } = service.spec.mode else { return false };
-    if !context.state.allows_extra_instance(&service.spec) {
+    if !context.state.may_add_extra_instance(&service.spec) {
         return false;
     }
 

@@ -20,12 +20,16 @@ const GENERAL: [Filter; 4] = [session, agent, |query, site| query.fit.role(site)
 
 /// Filters that depend on the instance, each with a test of whether it applies. They are in reporting order; failures come last,
 /// because only they expire by themselves.
-const OWN: [(Applies, Filter); 20] = [
+const OWN: [(Applies, Filter); 21] = [
     (
         |query| query.context.state.is_held() || query.context.state.fencing.holds.contains_key(query.slot),
         held,
     ),
     (has_place, in_place),
+    (
+        |query| query.fit.home.is_some() || !query.context.state.data.deletions.is_empty(),
+        |query, site| query.fit.local_data(site),
+    ),
     (|query| query.version.spec.uses_volumes(), volumes),
     (|query| query.spec().mode == Mode::Job, data),
     (|query| !query.spec().placement.require.is_empty(), |query, site| query.fit.requirements(site)),

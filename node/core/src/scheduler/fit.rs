@@ -8,6 +8,7 @@ use super::group;
 use super::occupancy::{Counting, Host, Load, Occupancy, Site, home, is_carried_by};
 use super::refused::{Refused, Resource};
 use crate::command::Role;
+use crate::data::Home;
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::spec::ServiceSpec;
 use crate::spec::selector::Requirement;
@@ -30,6 +31,8 @@ pub(crate) struct Fit<'a> {
     guarded: BTreeSet<ServiceName>,
     /// The nodes of its group. `None`: this service determines the node.
     led_to: Option<BTreeSet<NodeId>>,
+    /// The place of its local data, if that binds it.
+    pub(super) home: Option<Home>,
 }
 
 type Filter = fn(&Fit<'_>, &Site<'_>) -> Vec<Refused>;
@@ -37,7 +40,8 @@ type Filter = fn(&Fit<'_>, &Site<'_>) -> Vec<Refused>;
 /// The filters that `apply` also checks. It validates sessions and enforcement separately (LEASES.md R10), and only the scheduler
 /// checks conditions that depend on time or on agents' observations. Replicas of different versions must agree on each result, so
 /// a change to one of these filters, or to its inputs, needs a new feature level.
-const LASTING: [Filter; 8] = [
+const LASTING: [Filter; 9] = [
+    |fit, site| fit.local_data(site),
     |fit, site| fit.role(site),
     |fit, site| fit.operator(site),
     |fit, site| fit.requirements(site),
@@ -57,7 +61,8 @@ impl<'a> Fit<'a> {
         slot: &'a SlotId,
         left: Option<NodeId>,
     ) -> Option<Self> {
-        Some(Self::of(state, occupancy, state.services.get(&slot.service)?, state.slots.get(slot), left))
+        let fit = Self::of(state, occupancy, state.services.get(&slot.service)?, state.slots.get(slot), left);
+        Some(Self { home: state.home_of(slot), ..fit })
     }
 
     /// Like [`Self::new`], for callers that have already looked up the service and the slot's entry.
@@ -87,7 +92,7 @@ impl<'a> Fit<'a> {
             }
         }
 
-        Self { state, service, entry, enemies, partners, guarded, led_to }
+        Self { state, service, entry, enemies, partners, guarded, led_to, home: None }
     }
 
     /// The first reason for rejecting a node.
@@ -124,6 +129,22 @@ impl<'a> Fit<'a> {
         objection.map(Refused::Volume).into_iter().collect()
     }
 
+    /// DATA.md D1, D4: only an operator's move separates an instance from its local data, and none starts where that is being deleted.
+    pub(super) fn local_data(&self, site: &Site<'_>) -> Vec<Refused> {
+        let node = site.node.id;
+        if self.state.data.is_deleting(&self.spec().name, node) {
+            return vec![Refused::Deleting];
+        }
+        let is_requested = self.entry.is_some_and(|entry| entry.requested_node == Some(node));
+        match self.home {
+            Some(home) if home != Home::Node(node) && !is_requested => {
+                let name = home.node().and_then(|own| self.state.node_name(own));
+                vec![name.map_or(Refused::NoData, Refused::OtherNode)]
+            }
+            Some(_) | None => Vec::new(),
+        }
+    }
+
     fn is_guarded(&self, service: &ServiceName) -> bool {
         self.guarded.contains(service)
     }
@@ -157,7 +178,9 @@ impl<'a> Fit<'a> {
         let name = &self.spec().name;
         let is_member_node =
             self.state.replica_sets.get(name).is_some_and(|set| set.member_on(node).is_some())
-                || self.state.members(name).any(|(_, own)| own.id == node);
+                || self.state.members(name).any(|(_, own)| own.id == node)
+                || self.state.is_home(name, node)
+                || self.state.local_volume_host(name) == Some(node);
         if is_member_node {
             return true;
         }
@@ -239,6 +262,11 @@ impl<'a> Fit<'a> {
             };
             if let Some(broken) = partner.spec.placement.require.iter().find(is_broken) {
                 refused.push(Refused::Partner { service: name.clone(), required: broken.to_string() });
+            } else if let [(_, Home::Node(own))] = self.state.homes_of(name)[..]
+                && own != site.node.id
+            {
+                let required = format!("node == {}", self.state.name_of(own));
+                refused.push(Refused::Partner { service: name.clone(), required });
             }
         }
         refused

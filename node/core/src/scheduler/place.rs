@@ -98,6 +98,8 @@ pub(super) fn is_interchangeable(context: &PlanContext<'_>, service: &Service, s
     };
     !matches!(service.spec.mode, Mode::Everywhere | Mode::Promotable(_))
         && !service.spec.pinned
+        && !context.state.data.services.contains_key(&context.state.data_owner(slot).service)
+        && context.state.data.deletions.is_empty()
         && !context.state.data_backups.jobs.contains_key(&slot.service)
         && !context.state.fencing.holds.contains_key(slot)
         && context.slot(slot).is_none_or(is_blank)

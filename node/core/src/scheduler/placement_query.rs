@@ -11,6 +11,7 @@ use super::plan_context::PlanContext;
 use super::probes::{failed_follower, failed_probe, followers, is_working};
 use super::refused::Refused;
 use super::score::{Factor, Preferences};
+use crate::data::Home;
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::Target;
 use crate::spec::{Mode, ServiceSpec};
@@ -188,7 +189,9 @@ impl<'a> PlacementQuery<'a> {
             "an operator asked for it".to_owned()
         } else if self.purpose == Purpose::Stay(node) {
             "in place".to_owned()
-        } else if self.context.state.node_with_data(self.slot) == Some(node) {
+        } else if self.context.state.node_with_data(self.slot) == Some(node)
+            || self.fit.home == Some(Home::Node(node))
+        {
             "its data is on this node".to_owned()
         } else if eligible == 1 {
             "the only eligible node".to_owned()

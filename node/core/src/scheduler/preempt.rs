@@ -52,7 +52,10 @@ impl Victims {
         for (id, slot) in &state.slots {
             // The preempting instance may depend on a named service or belong to its group. An instance of a promotable or pinned
             // service could run nowhere else, and commits or elections may depend on it.
-            if named.contains(&id.service) || state.stays_with_data(&id.service) {
+            if named.contains(&id.service)
+                || state.stays_with_data(&id.service)
+                || state.home_of(id).is_some()
+            {
                 continue;
             }
             let priority = state.services.get(&id.service).map_or(0, |service| service.spec.priority);

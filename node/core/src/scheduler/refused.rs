@@ -40,12 +40,14 @@ pub enum Refused {
     ToBeLeft,
     /// The slot has an instance there already.
     Occupied,
-    /// An instance of an `everywhere`, promotable or pinned service belongs to one node.
+    /// An instance of an `everywhere`, promotable or pinned service, or one with local data, belongs to one node.
     OtherNode(NodeName),
     /// Another instance of the pinned service belongs to it.
     OtherMember(SlotId),
-    /// The data of the pinned instance was on a host that has left the cluster.
+    /// The data of the instance was on a host that has left the cluster.
     NoData,
+    /// It has yet to delete the data of a removed service with the same name.
+    Deleting,
     /// Its labels do not satisfy the spec.
     Requirement {
         /// The requirement.
@@ -139,7 +141,7 @@ pub enum Resource {
 impl Refused {
     /// Whether it ends without an operator's help, once a host has finished a check or a pull.
     pub(super) fn is_pending(&self) -> bool {
-        matches!(self, Self::NotChecked | Self::Awaits(_))
+        matches!(self, Self::NotChecked | Self::Awaits(_) | Self::Deleting)
             || matches!(self, Self::Missing(path) if is_pulling(path))
             || matches!(self, Self::Volume(objection) if objection.is_pending)
     }
@@ -177,7 +179,7 @@ impl Refused {
             Self::NotChecked => "not-checked",
             Self::Awaits(_) => "awaits",
             Self::Volume(_) => "volume",
-            Self::Data(_) => "data",
+            Self::Data(_) | Self::Deleting => "data",
             Self::Probe { .. } => "probe",
             Self::Failed { .. } => "failed",
         }
@@ -225,6 +227,7 @@ impl fmt::Display for Refused {
             Self::OtherNode(name) => write!(f, "cannot run an instance that belongs to {name}"),
             Self::OtherMember(slot) => write!(f, "already has the pinned instance {slot}"),
             Self::NoData => write!(f, "does not have the instance's data"),
+            Self::Deleting => write!(f, "is deleting the data of the previous service with this name"),
             Self::Requirement { required, value: Some(value) } => {
                 write!(f, "has the value {value}, but the service requires {required}")
             }

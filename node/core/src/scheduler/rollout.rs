@@ -221,7 +221,9 @@ pub(super) fn is_under_way(context: &PlanContext<'_>, service: &Service, slot: &
     let Some(entry) = context.slot(slot) else { return false };
     let Some((last, older)) = entry.placements.split_last() else {
         // An instance that is bound to a host which cannot take it now waits for that host, and does not block the rollout.
-        let is_bound = service.spec.mode == Mode::Everywhere || service.spec.pinned;
+        let is_bound = service.spec.mode == Mode::Everywhere
+            || service.spec.pinned
+            || context.state.home_of(slot).is_some();
         return !entry.failures.is_empty() && (!is_bound || has_place(context, slot));
     };
 
@@ -234,9 +236,14 @@ pub(super) fn is_under_way(context: &PlanContext<'_>, service: &Service, slot: &
 
 /// Whether the host of an `everywhere` or pinned instance would take it, were it not for its failures.
 fn has_place(context: &PlanContext<'_>, slot: &SlotId) -> bool {
-    let is_pinned = context.state.is_pinned(&slot.service);
-    // The index of an `everywhere` instance is the ID of its node.
-    let own_node = if is_pinned { context.state.node_with_data(slot) } else { Some(NodeId(slot.index)) };
+    let home = context.state.home_of(slot);
+    let is_pinned = context.state.is_pinned(&slot.service) || home.is_some();
+    let own_node = match home {
+        Some(home) => home.node(),
+        None if is_pinned => context.state.node_with_data(slot),
+        // The index of an `everywhere` instance is the ID of its node.
+        None => Some(NodeId(slot.index)),
+    };
     let Some(site) = own_node.and_then(|node| context.site(node)) else { return false };
 
     // A cordoned node still takes its pinned instances.

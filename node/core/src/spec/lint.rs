@@ -42,8 +42,8 @@ fn unpinned_data(spec: &ServiceSpec) -> Option<String> {
 
     let data = spec.local_data().next()?;
     Some(format!(
-        "each host has its own '{data}'; the data does not move with the service; add require = [\"node == NAME\"] to \
-         [service.placement], or portable_data = [\"{data}\"] if it is shared or may stay behind"
+        "each host has its own '{data}', so an instance is bound to the node of its first start; to let it move, use a replicated \
+         volume, or add portable_data = [\"{data}\"] to [service.placement] if the data is shared or may stay behind"
     ))
 }
 

@@ -1,14 +1,99 @@
 //! Finds the data that a service writes to its host, and that does not move with it.
 
-use std::path::Path;
+use std::fmt;
+use std::path::{Path, PathBuf};
 
 use super::mount::Device;
 use super::validate::{SpecError, wrong};
-use super::{Mode, ServiceSpec, TaskSpec};
+use super::{Driver, Mode, ServiceSpec, TaskSpec};
+use crate::id::{SlotId, TaskName};
 
 /// Host paths below these hold devices, sockets or settings of the host, not data of a service.
 const SYSTEM_PATHS: [&str; 8] =
     ["/dev", "/proc", "/sys", "/run", "/var/run", "/lib/modules", "/etc/localtime", "/etc/timezone"];
+
+/// The parent of state directories.
+const STATE_ROOT: &str = "/var/lib";
+/// The maximum length of the path in the name of an image's volume, which becomes the name of a directory.
+const PATH_CHARS_MAX: usize = 64;
+/// Hexadecimal digits that distinguish tasks and paths whose readable parts are equal.
+const HASH_CHARS: usize = 8;
+
+/// Data that a task writes to its host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LocalData<'a> {
+    pub task: &'a TaskName,
+    pub kind: LocalKind,
+    /// Its name in `placement.portable_data`.
+    pub name: &'a str,
+    /// The path of a volume or a mount in the task.
+    target: &'a str,
+}
+
+/// The kinds of local data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LocalKind {
+    /// A named volume of the container engine.
+    EngineVolume,
+    /// A directory or a device that the operator has provided.
+    HostPath,
+    /// `state_directory`, or `StateDirectory=` of a unit.
+    StateDirectory,
+    /// A `VOLUME` of an image that no mount covers.
+    ImageVolume,
+}
+
+impl LocalData<'_> {
+    /// Whether two pieces of local data have any files in common, if they are on one host.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        let host_path = |data: &Self| match data.kind {
+            LocalKind::StateDirectory => Some(data.path()),
+            LocalKind::HostPath => Some(PathBuf::from(data.name)),
+            LocalKind::EngineVolume | LocalKind::ImageVolume => None,
+        };
+        match host_path(self).zip(host_path(other)) {
+            Some((own, other)) => own.starts_with(&other) || other.starts_with(&own),
+            None => {
+                self.kind == LocalKind::EngineVolume && other.kind == self.kind && self.name == other.name
+            }
+        }
+    }
+    /// The path at which its task sees it.
+    #[must_use]
+    pub fn path(&self) -> PathBuf {
+        match self.kind {
+            LocalKind::StateDirectory => Path::new(STATE_ROOT).join(self.name),
+            LocalKind::EngineVolume | LocalKind::HostPath | LocalKind::ImageVolume => self.target.into(),
+        }
+    }
+}
+
+impl fmt::Display for LocalData<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.kind {
+            LocalKind::EngineVolume | LocalKind::HostPath => write!(f, "'{}'", self.name),
+            LocalKind::StateDirectory => write!(f, "'{}'", self.path().display()),
+            LocalKind::ImageVolume => write!(f, "'{}' (a VOLUME of the image of {})", self.name, self.task),
+        }
+    }
+}
+
+/// The name by which the engine knows the container of a task.
+#[must_use]
+pub fn container_name(slot: &SlotId, task: &TaskName) -> String {
+    format!("muster-{}-{}-{task}", slot.service, slot.index)
+}
+
+/// The engine's volume for a `VOLUME` of an image. `task` has the form `SERVICE/INDEX/TASK`. Stored data is found by this name, so
+/// it must be the same in every version.
+#[must_use]
+pub fn image_volume_name(container: &str, task: &str, path: &str) -> String {
+    let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
+    let readable: String = path.chars().take(PATH_CHARS_MAX).map(plain).collect();
+    let hash: String =
+        blake3::hash(format!("{task}:{path}").as_bytes()).to_hex().chars().take(HASH_CHARS).collect();
+    format!("{container}{readable}-{hash}")
+}
 
 /// A container's volume that is stored on its host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,47 +121,133 @@ fn is_system_path(path: &str) -> bool {
 }
 
 impl ServiceSpec {
-    /// The volume sources and mount paths whose data would stay behind if an instance moved. Instances of `everywhere` and
-    /// promotable services never move.
+    /// The names of the data that the spec itself shows to stay behind if an instance moved.
     pub fn local_data(&self) -> impl Iterator<Item = &str> {
-        let can_move = !matches!(self.mode, Mode::Everywhere | Mode::Promotable(_));
-        let all = self.tasks.iter().filter(move |_| can_move).flat_map(written_to_host);
-        all.filter(|name| !self.placement.portable_data.iter().any(|portable| portable == name))
+        let tasks = self.tasks.iter().filter(|_| self.can_move());
+        tasks
+            .flat_map(TaskSpec::stated_local_data)
+            .map(|data| data.name)
+            .filter(|name| !self.is_portable(name))
+    }
+
+    /// Instances of `everywhere` and promotable services never move.
+    pub(crate) fn can_move(&self) -> bool {
+        !matches!(self.mode, Mode::Everywhere | Mode::Promotable(_))
+    }
+
+    /// Whether `placement.portable_data` has this name.
+    #[must_use]
+    pub fn is_portable(&self, name: &str) -> bool {
+        self.placement.portable_data.iter().any(|portable| portable == name)
+    }
+
+    /// Whether `placement.portable_data` names something other than a volume or a mount.
+    pub(super) fn has_unstated_portable_data(&self) -> bool {
+        let mut entries = self.placement.portable_data.iter();
+        entries.any(|entry| !self.tasks.iter().any(|task| has_volume_or_mount(task, entry)))
     }
 }
 
-fn written_to_host(task: &TaskSpec) -> impl Iterator<Item = &str> {
-    let is_mounted = move |path: &str| task.mounts.iter().any(|mount| mount.covers(path));
-    let volumes = volumes(task).filter_map(move |volume| HostVolume::parse(volume, is_mounted));
-    let mounts = task.mounts.iter().filter(move |mount| {
-        let is_other = |path: &str| {
-            is_system_path(path) || task.mounts.iter().any(|other| other != *mount && other.covers(path))
+impl TaskSpec {
+    /// The local data that the task's own keys name.
+    #[must_use]
+    pub fn stated_local_data(&self) -> Vec<LocalData<'_>> {
+        let task = &self.name;
+        let mut found = Vec::new();
+        for entry in volumes(self) {
+            let parsed = HostVolume::parse(entry, |path| self.mounts.iter().any(|mount| mount.covers(path)));
+            let Some(volume) = parsed.filter(|volume| volume.is_writable) else { continue };
+            let kind =
+                if volume.source.starts_with('/') { LocalKind::HostPath } else { LocalKind::EngineVolume };
+            found.push(LocalData { task, kind, name: volume.source, target: target_of(entry) });
+        }
+        for mount in &self.mounts {
+            let device = mount.device.as_str();
+            let is_on_other = self.mounts.iter().any(|other| other != mount && other.covers(device));
+            let shows_other = matches!(mount.device, Device::OfHost(_))
+                && !mount.has_block_device()
+                && (is_system_path(device) || is_on_other);
+            if mount.is_writable_host_data() && !shows_other {
+                found.push(LocalData {
+                    task,
+                    kind: LocalKind::HostPath,
+                    name: &mount.path,
+                    target: &mount.path,
+                });
+            }
+        }
+        found.extend(
+            self.state_directory(self.driver.as_exec().and_then(|exec| exec.state_directory.as_deref())),
+        );
+        found
+    }
+
+    /// The image or the unit that may declare further data.
+    #[must_use]
+    pub fn declaring_source(&self) -> Option<&str> {
+        if let Driver::Unit(unit) = &self.driver {
+            return Some(unit.name());
+        }
+        Some(&self.driver.as_container()?.image)
+    }
+
+    /// The local data among the `paths` that its image or unit declares.
+    pub fn declared_local_data<'a>(&'a self, paths: impl Iterator<Item = &'a str>) -> Vec<LocalData<'a>> {
+        let Some(container) = self.driver.as_container() else {
+            return paths.filter_map(|name| self.state_directory(Some(name))).collect();
         };
-        let shows_other = matches!(mount.device, Device::OfHost(_))
-            && !mount.has_block_device()
-            && is_other(mount.device.as_str());
-        mount.is_writable_host_data() && !shows_other
-    });
-    volumes
-        .filter(|volume| volume.is_writable)
-        .map(|volume| volume.source)
-        .chain(mounts.map(|it| it.path.as_str()))
+
+        // Only a mount at the very path takes the place of an image's volume.
+        let mut covered: Vec<&str> = volumes(self).map(target_of).collect();
+        covered.extend(self.mounts.iter().map(|mount| mount.path.as_str()));
+        covered.extend(container.options.tmpfs.iter().filter_map(|entry| entry.split(':').next()));
+        let uncovered = paths.filter(|path| covered.iter().all(|own| Path::new(own) != Path::new(path)));
+        uncovered
+            .map(|path| LocalData {
+                task: &self.name,
+                kind: LocalKind::ImageVolume,
+                name: path,
+                target: path,
+            })
+            .collect()
+    }
+
+    /// A state directory is no local data if one of the task's mounts has it.
+    fn state_directory<'a>(&'a self, name: Option<&'a str>) -> Option<LocalData<'a>> {
+        let data = LocalData { task: &self.name, kind: LocalKind::StateDirectory, name: name?, target: "" };
+        let path = data.path();
+        (!self.mounts.iter().any(|mount| path.starts_with(&mount.path))).then_some(data)
+    }
 }
 
 fn volumes(task: &TaskSpec) -> impl Iterator<Item = &str> {
     task.driver.as_container().into_iter().flat_map(|container| &container.volumes).map(String::as_str)
 }
 
-/// Checks that each entry of `placement.portable_data` names a volume or a mount, once.
+fn target_of(volume: &str) -> &str {
+    volume.split(':').nth(1).unwrap_or_default()
+}
+
+fn has_volume_or_mount(task: &TaskSpec, name: &str) -> bool {
+    volumes(task).any(|volume| volume.split(':').next() == Some(name))
+        || task.mounts.iter().any(|mount| mount.path == name)
+}
+
+/// Whether a task may have data of this name. Only the hosts know the paths of an image or a unit.
+fn may_have(task: &TaskSpec, name: &str) -> bool {
+    let is_path = name.starts_with('/');
+    has_volume_or_mount(task, name)
+        || task.driver.as_exec().is_some_and(|exec| exec.state_directory.as_deref() == Some(name))
+        || (is_path && task.driver.as_container().is_some())
+        || (!is_path && matches!(task.driver, Driver::Unit(_)))
+}
+
+/// Checks that each entry of `placement.portable_data` can name local data, once.
 pub(super) fn check(spec: &ServiceSpec) -> Result<(), SpecError> {
     let entries = &spec.placement.portable_data;
     for (index, entry) in entries.iter().enumerate() {
-        let is_used = |task: &TaskSpec| {
-            volumes(task).any(|volume| volume.split(':').next() == Some(entry.as_str()))
-                || task.mounts.iter().any(|mount| mount.path == *entry)
-        };
-        if !spec.tasks.iter().any(is_used) {
-            let remedy = "write the part of a volume before its first colon, or the path of a mount";
+        if !spec.tasks.iter().any(|task| may_have(task, entry)) {
+            let remedy = "write the part of a volume before its first colon, the path of a mount or of an image's VOLUME, or a state directory";
             return Err(wrong(
                 "placement.portable_data",
                 format!("no volume or mount is named '{entry}'"),

@@ -52,6 +52,12 @@ impl Replication {
         self.confirmations.number().unwrap_or(u32::from(self.count > 1))
     }
 
+    /// The fewest instances with which a stated `confirmed_by` can be met.
+    #[must_use]
+    pub fn least_count(&self) -> u32 {
+        self.confirmations.number().unwrap_or(0).saturating_add(1)
+    }
+
     /// The same settings for another number of instances.
     #[must_use]
     pub fn with_count(self, count: u32) -> Self {
@@ -274,6 +280,31 @@ impl ServiceSpec {
     #[must_use]
     pub fn replicated_task(&self) -> Option<&TaskSpec> {
         self.tasks.iter().find(|task| task.is_replicated())
+    }
+
+    /// The data directory of a promotable service.
+    #[must_use]
+    pub fn data_directory(&self) -> Option<&str> {
+        let task = self.replicated_task()?;
+        match &task.role {
+            Some(role) => Some(&role.data),
+            None => Some(&task.driver.as_postgres()?.data),
+        }
+    }
+
+    /// Whether it has [`Confirmations::AmbiguousZero`].
+    #[must_use]
+    pub fn has_ambiguous_zero(&self) -> bool {
+        matches!(self.mode, Mode::Promotable(Replication { confirmations: Confirmations::AmbiguousZero, .. }))
+    }
+
+    /// Gives [`Confirmations::AmbiguousZero`] the meaning that loses no commit.
+    pub(crate) fn resolve_ambiguous_zero(&mut self) {
+        if let Mode::Promotable(replication) = &mut self.mode
+            && replication.confirmations == Confirmations::AmbiguousZero
+        {
+            replication.confirmations = Confirmations::Unset;
+        }
     }
 
     /// The node whose existing data is the first copy.

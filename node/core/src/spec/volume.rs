@@ -10,7 +10,7 @@ use super::file::read::missing;
 use super::file::table::table;
 use super::file::{Choice, Named, Size};
 use super::mount::Device;
-use super::validate::{SpecError, wrong};
+use super::validate::{MAX_PATH_BYTES, SpecError, wrong};
 use super::{Mode, ServiceSpec, WhenAlone};
 use crate::id::{ServiceName, VolumeName};
 
@@ -32,6 +32,8 @@ pub struct VolumeSpec {
     pub file_system: FileSystem,
     /// Whether writes continue when the other copy is unreachable. The same for all volumes of a service.
     pub when_alone: WhenAlone,
+    /// The volume or the directory of a Compose project that it stands for.
+    pub source: Option<String>,
 }
 
 /// The file system of a volume.
@@ -118,6 +120,8 @@ table!(
         r#type: Option<Choice<FileSystem>>,
         /// While the other copy is unreachable, writes `go-on` with one copy, or `wait`. Default: `go-on`.
         when_alone: Option<Choice<WhenAlone>>,
+        /// The volume or the directory of a Compose project that it stands for. `apply` sets it, and finds the volume by it.
+        source: Option<String>,
     }
 );
 
@@ -130,6 +134,7 @@ impl VolumeEntry {
             size: size.0,
             file_system: self.r#type.map_or_else(FileSystem::default, |choice| choice.0),
             when_alone: self.when_alone.map_or(WhenAlone::GoOn, |choice| choice.0),
+            source: self.source,
         })
     }
 }
@@ -141,6 +146,7 @@ impl From<&VolumeSpec> for VolumeEntry {
             size: Some(Size(volume.size)),
             r#type: (volume.file_system != FileSystem::default()).then_some(Choice(volume.file_system)),
             when_alone: (volume.when_alone != WhenAlone::GoOn).then_some(Choice(volume.when_alone)),
+            source: volume.source.clone(),
         }
     }
 }
@@ -199,6 +205,9 @@ fn check_one(volume: &VolumeSpec, earlier: &[VolumeSpec]) -> Result<(), SpecErro
     let at = |key: &str| format!("volume.{}.{key}", volume.name);
     if earlier.iter().any(|other| other.name == volume.name) {
         return Err(wrong(at("name"), "appears twice", "give each volume a unique name"));
+    }
+    if volume.source.as_ref().is_some_and(|source| !(1..=MAX_PATH_BYTES).contains(&source.len())) {
+        return Err(wrong(at("source"), "is empty or too long", "use 1 to 1024 bytes"));
     }
     if !(volume.file_system.min_bytes()..=MAX_VOLUME_BYTES).contains(&volume.size) {
         let problem = format!("{} is out of range", Size(volume.size));

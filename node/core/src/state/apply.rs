@@ -11,6 +11,7 @@ mod claims;
 mod clock;
 mod conditional;
 mod conflicts;
+mod data;
 mod deferred_close;
 mod failovers;
 mod fallback;
@@ -283,6 +284,7 @@ impl State {
             Command::KeepServices { services } => Ok(Effect::NONE.with(ReplyValue::unchanged(services))),
             Command::RemoveService { service } => {
                 self.check_not_generated(service)?;
+                self.check_can_keep_data(service)?;
                 self.remove_service(service, events)
             }
             Command::SetServiceWanted { service, wanted } => self.set_wanted(service, *wanted, events),
@@ -330,6 +332,7 @@ impl State {
             Command::ClaimRepaired(repair) => self.record_repair(repair, events),
             Command::Job { service, command } => self.change_job(service, *command, events),
             Command::Volume(command) => self.change_volumes(command, events),
+            Command::Data(command) => self.change_data(command, events),
             Command::IfUnchanged { since, command } => self.run_if_unchanged(*since, command, events),
         }
     }

@@ -36,8 +36,8 @@ impl State {
         installed: &BTreeSet<u32>,
     ) -> Result<BTreeMap<SecretName, Generated>, Refusal> {
         for spec in &mut *specs {
-            if let Some(service) = self.services.get(&spec.name) {
-                spec.inherit(&service.spec);
+            if let Some(previous) = self.last_database_spec(&spec.name) {
+                spec.inherit(previous);
             }
         }
         for index in 0..specs.len() {
@@ -73,10 +73,20 @@ impl State {
         Ok(missing)
     }
 
+    /// The spec that locates the data of a database, also after its removal.
+    fn last_database_spec(&self, name: &ServiceName) -> Option<&ServiceSpec> {
+        let present = self.services.get(name).map(|service| &*service.spec);
+        let removed =
+            self.data.unused(name).filter(|unused| unused.set.is_some()).map(|unused| &*unused.spec);
+        present.filter(|spec| spec.mode.is_promotable()).or(removed)
+    }
+
     /// The ports of the other services, except provisional ones.
     fn ports_beside(&self, specs: &[ServiceSpec], index: usize) -> BTreeSet<u16> {
         let own = &specs[index].name;
-        let stored = self.services.values().map(|service| &*service.spec);
+        // A removed database keeps its ports, so that it can return.
+        let removed = self.data.services.keys().filter_map(|name| self.last_database_spec(name));
+        let stored = self.services.values().map(|service| &*service.spec).chain(removed);
         let declared = specs.iter().filter(|spec| !spec.has_provisional_port());
         let others = stored.chain(declared).filter(|spec| spec.name != *own);
         others
@@ -95,7 +105,7 @@ impl State {
             let missing = "PostgreSQL is not installed on the host that has received the file; install it, or set postgres.version";
             spec.set_postgres_version(*installed.last().ok_or(missing)?);
         }
-        let exists = self.services.get(&spec.name).is_some_and(|service| service.spec.mode.is_promotable());
+        let exists = self.last_database_spec(&spec.name).is_some();
         // With `count` or `require`, the database may be meant for other hosts.
         if !exists && spec.omits(Omitted::Count) && spec.placement.require.is_empty() {
             check_version(spec, installed)?;

@@ -149,6 +149,12 @@ impl State {
             || (spec.is_slow_worker() && self.has_features(super::features::LEVEL_19_PROVEN_UPDATES))
     }
 
+    /// Whether an update may start an extra instance now. It would have none of the local data.
+    #[must_use]
+    pub fn may_add_extra_instance(&self, spec: &ServiceSpec) -> bool {
+        self.allows_extra_instance(spec) && self.homes_of(&spec.name).is_empty()
+    }
+
     /// All placements of a service, ready or not, in the order of their slots.
     pub fn endpoints<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = Endpoint<'a>> {
         let service = self.services.get(name);

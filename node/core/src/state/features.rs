@@ -25,6 +25,7 @@
 //! | 17 | [`LEVEL_17_REPOSITORY`] |
 //! | 18 | [`LEVEL_18_REBOOT_TURNS`], [`LEVEL_18_REVOCATION`], [`LEVEL_18_HOST_UPDATES`], [`LEVEL_18_RELEASES`], [`LEVEL_18_AUTOMATIC_PORTS`], [`LEVEL_18_DATABASE_WATCH`], [`LEVEL_18_ROUTE_OPTIONS`] |
 //! | 19 | [`LEVEL_19_DERIVED_DEFAULTS`], [`LEVEL_19_NEEDED_MEMBERS`], [`LEVEL_19_SAFE_RESTORES`], [`LEVEL_19_SAFE_RELEASES`], [`LEVEL_19_PROVEN_UPDATES`], [`LEVEL_19_SHORT_FILES`], [`LEVEL_19_SINGLE_COPIES`], [`LEVEL_19_ADDED_VOLUMES`], [`LEVEL_19_TASK_UPDATES`], [`LEVEL_19_LINKS`], [`LEVEL_19_HTTP2_ROUTES`], [`LEVEL_19_DISK_RESERVE`], [`LEVEL_19_CLIENT_LISTS`] |
+//! | 20 | [`LEVEL_20_DATA_RECORDS`] |
 
 use super::State;
 use super::bearer::BearerCommand;
@@ -38,7 +39,7 @@ use crate::volume::{OperatorCommand, VolumeCommand};
 /// The lowest level that this version supports.
 pub const LOWEST: u32 = 1;
 /// The highest level that this version supports.
-pub const HIGHEST: u32 = 19;
+pub const HIGHEST: u32 = 20;
 /// Agents support [`Command::NoteAgent`]; an older agent would stop at it.
 pub const LEVEL_2_AGENT_NOTES: u32 = 2;
 /// `Stopped` is accepted only from the guard that holds the session. An assignment must respect `apart`, `with` and the node's
@@ -233,6 +234,8 @@ pub const LEVEL_19_HTTP2_ROUTES: u32 = 19;
 pub const LEVEL_19_DISK_RESERVE: u32 = 19;
 /// Agents store the connections of other hosts' virtual IPs.
 pub const LEVEL_19_CLIENT_LISTS: u32 = 19;
+/// Data binds instances and outlives its service (DATA.md), and volumes need no DRBD (VOLUMES.md V18).
+pub const LEVEL_20_DATA_RECORDS: u32 = 20;
 
 impl Command {
     /// The level that must be active before this command is proposed, because older agents stop at a command that they do not
@@ -284,6 +287,7 @@ impl Command {
                 command: OperatorCommand::Restore(..) | OperatorCommand::ForgetDifferences,
                 ..
             }) => Some(LEVEL_15_VOLUME_CHECKS),
+            Self::Data(_) => Some(LEVEL_20_DATA_RECORDS),
             Self::Volume(_) => Some(LEVEL_14_VOLUMES),
             Self::Ingress(command) if command.needs_level_15() => Some(LEVEL_15_CERTIFICATES),
             Self::Ingress(_) | Self::PutIngressSecret(_) => Some(LEVEL_14_INGRESS),

@@ -1,9 +1,10 @@
 //! The count of a database whose file omits it: one instance on each host that can run it, up to three.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Node, State, labels};
-use crate::id::ServiceName;
+use super::{Node, State, features, labels};
+use crate::id::{NodeId, ServiceName};
 use crate::probe::{Probe, kind};
 use crate::scheduler::host_objection;
 use crate::spec::replication::DEFAULT_COUNT;
@@ -31,8 +32,8 @@ impl State {
         })
     }
 
-    /// The higher count that a database gets at `now`, if further hosts can run it. The count never falls, because the loss of a
-    /// host must not lower `confirmed_by`. A host therefore counts only once it has shown that it could start an instance.
+    /// The higher count that a database gets at `now`, if further hosts can run it. Only the removal of a node lowers it, because
+    /// the loss of a host must not lower `confirmed_by`. A host therefore counts only once it has shown that it could start an instance.
     #[must_use]
     pub fn due_count(&self, name: &ServiceName, now: Timestamp) -> Option<u32> {
         let service = self.services.get(name)?;
@@ -60,5 +61,28 @@ impl State {
         };
         let count = derived_count(self.database_hosts(&service.spec).filter(is_proven).count());
         (count > replication.count).then_some(count)
+    }
+
+    /// The lower count of a database that has a member on a removed node. Lost and cordoned hosts count, because they return.
+    pub(super) fn count_after_removal(&self, name: &ServiceName) -> Option<u32> {
+        let spec = &self.services.get(name)?.spec;
+        let Mode::Promotable(replication) = spec.mode else { return None };
+        let set = self.replica_sets.get(name)?;
+        let mut member_nodes = set.members.values().filter_map(|member| member.node);
+        let has_removed_node = member_nodes.any(|node| !self.nodes.contains_key(&node));
+        if !replication.grows || !has_removed_node || !self.has_features(features::LEVEL_20_DATA_RECORDS) {
+            return None;
+        }
+
+        // A host without a copy raises the count again once it has shown that it can start one.
+        let is_remaining = |node: &&Node| {
+            set.member_on(node.id).is_some() && !spec.read_only_standbys.contains_key(&node.name)
+        };
+        let mut hosts: BTreeSet<NodeId> =
+            self.nodes.values().filter(is_remaining).map(|node| node.id).collect();
+        hosts.extend(self.database_hosts(spec).map(|node| node.id));
+        let needed = replication.least_count().max(spec.min_ready.map_or(1, |ready| ready + 1));
+        let count = derived_count(hosts.len()).max(needed);
+        (count < replication.count).then_some(count)
     }
 }

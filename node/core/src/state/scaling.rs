@@ -36,6 +36,23 @@ impl State {
             let mode = Mode::Promotable(replication.with_bare_number(replication.confirmed_by()));
             return Cow::Owned(ServiceSpec { mode, ..spec.clone() });
         }
+        if spec.has_ambiguous_zero() && self.has_features(features::LEVEL_20_DATA_RECORDS) {
+            let mut resolved = spec.clone();
+            resolved.resolve_ambiguous_zero();
+            return Cow::Owned(self.with_present_count(&resolved).into_owned());
+        }
+        if let Mode::Promotable(replication) = spec.mode
+            && replication.grows
+            && let Some(Mode::Promotable(present)) =
+                self.services.get(&spec.name).map(|service| service.spec.mode)
+            && present.grows
+            && present.count < replication.count
+            && self.has_features(features::LEVEL_20_DATA_RECORDS)
+        {
+            // A rollback must not undo the removal of a host. The count rises again when hosts join.
+            let mode = Mode::Promotable(replication.with_count(present.count.max(replication.least_count())));
+            return Cow::Owned(ServiceSpec { mode, ..spec.clone() });
+        }
         if let Mode::Promotable(replication) = spec.mode
             && replication.grows
             && let Some(Mode::Promotable(present)) =

@@ -6,7 +6,7 @@ use crate::id::VolumeName;
 use crate::spec::ServiceSpec;
 use crate::spec::file::Size;
 use crate::spec::volume::{MAX_VOLUMES, VolumeSpec};
-use crate::state::State;
+use crate::state::{State, features};
 
 fn declares(spec: &ServiceSpec, name: &VolumeName) -> bool {
     spec.volumes.iter().any(|declared| declared.name == *name)
@@ -38,11 +38,14 @@ impl State {
         let Some(name) = added.first().map(|first| &first.name) else { return Ok(()) };
         let service = &spec.name;
 
-        // A changed name would otherwise start the service on an empty volume.
+        // A changed name would otherwise start the service on an empty volume. From feature level 20, DATA.md D3 covers that.
+        let has_general_check = self.has_features(features::LEVEL_20_DATA_RECORDS);
         let present = self.services.get(service).map(|declared| &declared.spec);
         let is_in_use = |volume: &&Volume| present.is_none_or(|present| declares(present, &volume.name));
         let mut in_use = set.volumes.iter().filter(is_in_use);
-        if let Some(dropped) = in_use.find(|volume| volume.is_formatted && !declares(spec, &volume.name)) {
+        if let Some(dropped) = in_use.find(|volume| volume.is_formatted && !declares(spec, &volume.name))
+            && !has_general_check
+        {
             return Err(format!(
                 "volume {name} would be empty, and the file lacks volume {}; keep that name, or add one and drop the other in \
                  separate steps",
@@ -61,10 +64,19 @@ impl State {
                 "volume {name} cannot be added during a restore; first run 'musterctl service restore {service} --finish'"
             ));
         }
+        if set.is_converting() {
+            return Err(format!(
+                "volume {name} cannot be added while the others are being replicated; try again later"
+            ));
+        }
         if let Some(cause) = self.unsynchronized_copy(set) {
             return Err(format!(
                 "volume {name} cannot be added while {cause}; see 'musterctl volume show {service}'"
             ));
+        }
+
+        if set.is_local {
+            return Ok(());
         }
 
         let needed: u64 = added.iter().map(|volume| volume.size.next_multiple_of(SIZE_STEP)).sum();

@@ -30,6 +30,7 @@ struct Load {
 /// The order of the nodes for a new copy. The fields are compared from first to last, and the lowest rank is the best.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    lacks_drbd: bool,
     shares_zone: bool,
     weight: Reverse<i64>,
     copies: usize,
@@ -44,6 +45,8 @@ pub(crate) struct Choice<'a> {
     set: &'a VolumeSet,
     loads: BTreeMap<NodeId, Load>,
     is_guarded: bool,
+    /// V18: whether the copy may be local.
+    accepts_directories: bool,
 }
 
 impl<'a> Choice<'a> {
@@ -61,7 +64,9 @@ impl<'a> Choice<'a> {
 
         let is_guarded =
             state.services.get(service).is_some_and(|declared| state.guards_secrets(&declared.spec));
-        Self { state, service, set, loads, is_guarded }
+        let mut choice = Self { state, service, set, loads, is_guarded, accepts_directories: false };
+        choice.accepts_directories = set.copies.is_empty() && choice.allows_single_copy();
+        choice
     }
 
     /// Why a node cannot take a copy, whatever its pool.
@@ -100,12 +105,16 @@ impl<'a> Choice<'a> {
         let Some(pool) = self.state.volumes.pools.get(&node.id) else {
             return Some("has not reported its volume pool yet".to_owned());
         };
+        if pool.lacks_drbd && self.accepts_directories {
+            return None;
+        }
+
         let free = self.free_bytes(node.id);
         let needed = self.set.bytes();
         let needs_xfs = self.set.volumes.iter().any(|volume| volume.file_system == FileSystem::Xfs);
 
         if let Some(error) = &pool.error {
-            Some(format!("cannot store volumes: {error}"))
+            Some(format!("cannot {} volumes: {error}", if pool.lacks_drbd { "replicate" } else { "store" }))
         } else if pool.endpoint.is_none() {
             Some("has no address for the replication of volumes".to_owned())
         } else if needs_xfs && !pool.has_xfs {
@@ -168,6 +177,7 @@ impl<'a> Choice<'a> {
             let matched =
                 preferences.iter().filter(|preference| preference.label.holds(node.name.as_str(), &labels));
             Rank {
+                lacks_drbd: self.state.lacks_drbd(node.id),
                 shares_zone: partner_zone.is_some() && labels.get(ZONE) == partner_zone.as_ref(),
                 weight: Reverse(matched.map(|preference| i64::from(preference.weight)).sum()),
                 copies: self.loads.get(&node.id).map_or(0, |load| load.copies),
@@ -191,11 +201,20 @@ impl<'a> Choice<'a> {
         })
     }
 
-    /// V16: whether new volumes begin with one copy. They wait for a second host that only has a fault.
+    /// V16, V18: whether new volumes begin with one copy, because fewer than two hosts have DRBD. They wait for a second host that
+    /// only has a fault.
     pub(crate) fn allows_single_copy(&self) -> bool {
-        self.state.has_features(features::LEVEL_19_SINGLE_COPIES)
-            && !self.state.needs_both_copies(self.service)
-            && self.admitted().count() == 1
+        let state = self.state;
+        if !state.has_features(features::LEVEL_19_SINGLE_COPIES) || state.needs_both_copies(self.service) {
+            return false;
+        }
+        let admitted: Vec<NodeId> = self.admitted().map(|node| node.id).collect();
+        if !admitted.iter().any(|node| state.lacks_drbd(*node)) {
+            return admitted.len() == 1;
+        }
+        // A host that has never reported is assumed to be like the others.
+        let pools = admitted.iter().filter_map(|node| state.volumes.pools.get(node));
+        pools.filter(|pool| !pool.lacks_drbd).count() < 2
     }
 
     /// The hosts of the first copies. The first has the data to import.
@@ -234,7 +253,7 @@ impl State {
 
     /// V16: the host that gets a second copy of a service's volumes now.
     pub(crate) fn due_second_copy(&self, service: &ServiceName, set: &VolumeSet) -> Option<NodeId> {
-        let source = set.single_copy()?;
+        let source = set.single_copy().filter(|_| !set.is_local)?;
         let is_used = self.services.get(service).is_some_and(|declared| !declared.spec.volumes.is_empty());
         if !is_used || self.pause.is_some() || self.is_held() {
             return None;

@@ -4,7 +4,7 @@ use super::choice::Choice;
 use super::host::{is_complete, why_incomplete};
 use super::report::{CopyReport, Disk, Link};
 use super::rules::Sound;
-use super::{Restore, VolumeCopy, VolumeSet};
+use super::{Conversion, Restore, VolumeCopy, VolumeSet};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::spec::volume::VolumeId;
 use crate::spec::{ServiceSpec, WhenAlone};
@@ -91,6 +91,9 @@ impl State {
         }
 
         let Some(copy) = set.copy_on(node.id) else { return lasting("has no copy of the volumes") };
+        if set.conversion == Some(Conversion::Stopping) {
+            return pending("is about to copy the volumes into replicated ones");
+        }
         if !set.is_initialized {
             return self.initialization_objection(set, copy);
         }
@@ -332,6 +335,9 @@ impl State {
             return pending(format!("waits until the volume {id} is restored"));
         }
 
+        if set.is_converting() {
+            return pending(format!("waits until the volume {id} is replicated"));
+        }
         let current_copy = set.copy_on(node).filter(|copy| copy.is_current());
         let report = current_copy.and_then(|copy| self.fresh_report(copy));
         if report.is_none_or(|report| report.seen.disk != Disk::UpToDate) {

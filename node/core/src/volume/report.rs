@@ -31,6 +31,9 @@ pub struct Pool {
     pub sector_bytes: u32,
     /// The histories of the `unknown` entries that hold data.
     pub histories: Vec<DataHistory>,
+    /// V18: whether it can store directories, but no replicated copies. `error` has the reason.
+    #[serde(default)]
+    pub lacks_drbd: bool,
 }
 
 /// DRBD's generation identifiers of one volume of a copy. A copy begins a new generation when it is written without its peer.
@@ -69,6 +72,13 @@ impl Pool {
             unknown,
             ..Self::default()
         }
+    }
+
+    /// The report of a host that has no local volumes, as below feature level 20.
+    #[must_use]
+    pub fn at_level_19(self) -> Self {
+        let free_bytes = if self.lacks_drbd { 0 } else { self.free_bytes };
+        Self { lacks_drbd: false, free_bytes, ..self }
     }
 
     /// Whether it may be stored in the replicated state.
@@ -235,6 +245,9 @@ pub struct VolumeReport {
     pub snapshot: Option<SnapshotReport>,
     /// V13: the snapshot that keeps this copy's version of the differing blocks.
     pub kept: Option<SnapshotReport>,
+    /// V18: the space that the files of a local volume take, while its conversion is due.
+    #[serde(default)]
+    pub content_bytes: Option<u64>,
 }
 
 /// The use of a file system. Hosts report it again when it has changed by a percent.

@@ -2,7 +2,9 @@
 
 use super::report::{CopyReport, Disk, Link};
 use super::rules::Rules;
-use super::{CopyId, Denied, FIRST_MINOR, FIRST_PORT, Kept, Restore, Volume, VolumeCopy, VolumeSet};
+use super::{
+    Conversion, CopyId, Denied, FIRST_MINOR, FIRST_PORT, Kept, Restore, Volume, VolumeCopy, VolumeSet,
+};
 use crate::id::{NodeId, VolumeName};
 use crate::spec::volume::MAX_VOLUMES;
 use crate::time::Timestamp;
@@ -24,6 +26,8 @@ impl VolumeSet {
             verified: None,
             kept: None,
             history: None,
+            is_local: false,
+            conversion: None,
         }
     }
 
@@ -399,6 +403,10 @@ impl VolumeSet {
             }
         }
 
+        // V18: the service may have returned to its directories, which hosts keep if the record does not have them.
+        if self.conversion.take() == Some(Conversion::Importing) {
+            self.retired.clear();
+        }
         self.is_initialized = true;
         self.forced = None;
         self.moving = None;

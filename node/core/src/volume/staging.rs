@@ -9,7 +9,7 @@ use crate::state::State;
 
 /// Stands for the ID of the data in the directory of a restore test.
 pub const TEST: &str = "test";
-/// Holds the staged files of a host whose pool is an LVM volume group.
+/// Holds the staged files and the local copies of a host whose pool is an LVM volume group.
 const WITHOUT_DIRECTORY_POOL: &str = "/var/lib/muster-volumes";
 
 /// The volumes of a service, for a job that backs them up or restores them.
@@ -19,13 +19,23 @@ pub struct VolumeData {
     pub pool: String,
     /// The name of each volume, and its size in bytes.
     pub volumes: Vec<(String, u64)>,
+    /// V18: whether the service writes to the files that a backup reads, because its volumes have no snapshots.
+    #[serde(default)]
+    pub is_live: bool,
+    /// V18: whether a restore on the job's host creates directories, to which the sizes do not apply.
+    #[serde(default)]
+    pub restores_directories: bool,
+}
+
+/// The directory in which a host stores the files of volumes that are not on a block device.
+pub(super) fn parent(pool: &str) -> &str {
+    if pool.starts_with('/') { pool.trim_end_matches('/') } else { WITHOUT_DIRECTORY_POOL }
 }
 
 /// The directory with all staged files of a host.
 #[must_use]
 pub fn root(pool: &str) -> String {
-    let parent = if pool.starts_with('/') { pool.trim_end_matches('/') } else { WITHOUT_DIRECTORY_POOL };
-    format!("{parent}/muster-restores")
+    format!("{}/muster-restores", parent(pool))
 }
 
 /// The entry of [`root`] for one restore. It has a directory for each volume.
@@ -42,6 +52,8 @@ impl State {
         VolumeData {
             pool: self.volumes.pools.get(&node).map(|pool| pool.location.clone()).unwrap_or_default(),
             volumes: volumes.map(|volume| (volume.name.to_string(), volume.wanted_bytes)).collect(),
+            is_live: self.local_volume_host(&spec.name).is_some(),
+            restores_directories: self.lacks_drbd(node),
         }
     }
 

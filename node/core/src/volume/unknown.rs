@@ -1,5 +1,6 @@
 //! V10: finds the data of a service in entries of the pools that the state does not know, and the newest copy among them.
 
+use super::local;
 use super::report::{DataHistory, MAX_UNKNOWN, Pool};
 use crate::command::Role;
 use crate::id::{ClusterId, NodeId, ServiceName};
@@ -68,6 +69,17 @@ impl State {
         found
     }
 
+    /// V18: the place of a service's directories that the state does not know.
+    fn unknown_local_copy(&self, service: &ServiceName) -> Option<String> {
+        for (node, pool) in &self.volumes.pools {
+            let start = format!("{}/{service}+{}-", local::root(&pool.location), self.short_cluster_id());
+            if let Some(path) = pool.unknown.iter().find(|path| path.starts_with(&start)) {
+                return Some(format!("{path} on {}", self.name_of(*node)));
+            }
+        }
+        None
+    }
+
     fn place_of_copy(&self, copy: &Found<'_>) -> String {
         format!("{} in the pool {} on {}", copy.name, copy.pool.location, self.name_of(copy.node))
     }
@@ -76,7 +88,11 @@ impl State {
     /// recovered from.
     pub(super) fn unrecorded_data(&self, service: &ServiceName) -> Option<String> {
         let found = self.unknown_copies(service);
-        let why = if found.is_empty() {
+        let why = if let Some(place) = self.unknown_local_copy(service) {
+            format!(
+                "their data may be in {place}; {IMPORT} for each directory in it, or delete it if it is not needed"
+            )
+        } else if found.is_empty() {
             self.describe_unlisted_entries()?
         } else {
             self.describe_unknown_copies(&found)

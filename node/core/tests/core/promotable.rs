@@ -17,6 +17,8 @@ mod probes;
 mod read_only;
 #[path = "promotable/reboots.rs"]
 mod reboots;
+#[path = "promotable/removals.rs"]
+mod removals;
 #[path = "promotable/restores.rs"]
 mod restores;
 #[path = "promotable/slots.rs"]

@@ -4,6 +4,8 @@
 mod backups;
 #[path = "volumes/growth.rs"]
 mod growth;
+#[path = "volumes/local.rs"]
+mod local;
 #[path = "volumes/operations.rs"]
 mod operations;
 #[path = "volumes/probes.rs"]

@@ -132,6 +132,21 @@ impl World {
         id
     }
 
+    /// Upgrades all agents, and raises the feature level.
+    pub fn upgrade(&mut self) {
+        for node in self.state.nodes.clone().keys() {
+            self.must(Command::DescribeNode {
+                node: *node,
+                description: description(node.0, features::HIGHEST),
+            });
+        }
+        self.must(Command::RaiseFeatures { to: features::HIGHEST });
+    }
+
+    pub fn remove_node(&mut self, node: NodeId) {
+        self.must(Command::RemoveNode { node, host_is_off: true });
+    }
+
     pub fn open(&mut self, node: NodeId, inventory: Vec<(SlotId, Generation)>) -> Outcome {
         self.apply(Command::OpenSession(OpenSession {
             node,

@@ -28,7 +28,7 @@ use crate::guard_link::GuardLink;
 use login::{Login, Logins};
 use muster_base::clock;
 use muster_runners::engine::{Engine, EngineError, Kind, Sockets};
-use pull::{has, pull, resolve, short_reason};
+use pull::{has, inspect, pull, resolve, short_reason};
 use pulled::Pulled;
 
 /// The interval at which a present image is checked again, because it may have been removed. `check` must show that
@@ -251,6 +251,22 @@ impl Images {
             missing.extend(requirement.report(&known));
         }
         missing
+    }
+
+    /// The `VOLUME` paths of an image; `None` unless it is known to be present.
+    pub async fn volume_paths(
+        &self,
+        image: &str,
+        wanted: Wanted,
+    ) -> Result<Option<BTreeSet<String>>, String> {
+        let key = in_engine(image, wanted);
+        if !self.with(|all| all.get(&key).is_some_and(|known| known.image == Image::There)) {
+            return Ok(None);
+        }
+        let engine = Engine::find_at(self.sockets, wanted).await.map_err(|error| short_reason(&error))?;
+        let described =
+            inspect(engine, &format!("/images/{image}/json")).await.map_err(|error| short_reason(&error))?;
+        Ok(Some(muster_runners::container::volume_paths(&described)))
     }
 
     fn with<T>(&self, use_it: impl FnOnce(&mut BTreeMap<String, Known>) -> T) -> T {

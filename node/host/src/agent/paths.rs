@@ -22,8 +22,9 @@ use tokio::time::Instant;
 
 use self::timeouts::{MAX_LIMIT, PROBLEM_AFTER, Timeouts, UNUSABLE_AFTER};
 use self::vips::VipChecks;
+use super::declared_paths::DeclaredPaths;
 use super::images::{self, Images, RequiredImages};
-use super::{AgentHandle, Options};
+use super::{AgentHandle, Options, deletions};
 use crate::driver::{LookError, StartOrder};
 use crate::guard_link::{GuardError, GuardLink};
 use muster_base::clock;
@@ -174,12 +175,13 @@ pub(super) async fn watch(
     submit: Arc<dyn Submit>,
 ) {
     tokio::select! {
-        biased;
-        () = vips::report_faults(node, &paths, state.clone(), submit.as_ref()) => {}
-        () = paths.retry_timeouts() => {}
-        () = paths.images.remove_unneeded(node, state.clone()) => {}
-        () = report_needs(node, &paths, state, submit.as_ref()) => {}
-    }
+            biased;
+            () = vips::report_faults(node, &paths, state.clone(), submit.as_ref()) => {}
+            () = paths.retry_timeouts() => {}
+            () = paths.images.remove_unneeded(node, state.clone()) => {}
+            () = deletions::run(node, &paths.guard, state.clone(), submit.as_ref()) => {}
+    () = report_needs(node, &paths, state, submit.as_ref()) => {}
+        }
 }
 
 async fn report_needs(
@@ -191,8 +193,11 @@ async fn report_needs(
     let mut wanted = Wanted::default();
     let mut throttle = ReportThrottle::default();
     let mut look_at = clock::monotonic();
+    let mut declared_paths = DeclaredPaths::default();
+    let mut has_sent_paths = false;
     loop {
         if wanted.follow(&state.borrow_and_update(), node) {
+            has_sent_paths = false;
             look_at = clock::monotonic();
         }
 
@@ -221,6 +226,12 @@ async fn report_needs(
                     (wanted.missing.clone(), wanted.looked)
                 }
             };
+
+            // These precede the report that an image or a unit is present, so that its first instance is bound at once.
+            if paths.guard.run_dir().is_some() && (!has_sent_paths || missing != wanted.missing) {
+                let current = Arc::clone(&state.borrow());
+                has_sent_paths = declared_paths.report(node, &current, &paths.images, submit).await;
+            }
 
             // An update is waiting for this result. Reports about flapping paths can be throttled.
             let is_awaited = looked > wanted.looked;

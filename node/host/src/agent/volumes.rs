@@ -122,7 +122,7 @@ async fn observe(host: &Arc<Host>) {
 
     loop {
         let current = Arc::clone(&state.borrow_and_update());
-        match View::take(current, &host.settings, identity.endpoint).await {
+        match View::take(current, &host.settings, host.run_dir.clone(), identity.endpoint).await {
             Ok(view) => {
                 let view = Arc::new(view);
                 running.retain(|service, task| {

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use muster_core::id::{SlotId, TaskName};
 use muster_core::spec::driver::container::{DOCKER_SILENT, NO_ENGINE, PODMAN_SILENT, PidNamespace};
+use muster_core::spec::local_data::container_name;
 use muster_core::spec::mount::Device;
 use muster_core::spec::{self, Check, ContainerSpec, HealthSpec, TaskSpec};
 use muster_guard::protocol::{self as guard, EnvText, ExitHow};
@@ -57,11 +57,12 @@ pub(super) fn work(
     let is_guest = |task: &&TaskSpec| {
         NetworkMode::of(&order.service, &task.name) == NetworkMode::Guest(order.id.task.clone())
     };
-    let guests = order.service.tasks.iter().filter(is_guest).map(|task| name_of(&order.id.slot, &task.name));
+    let guests =
+        order.service.tasks.iter().filter(is_guest).map(|task| container_name(&order.id.slot, &task.name));
     let (binds, loan) = binds(container, order);
 
     let runner_input = Order {
-        name: name_of(&order.id.slot, &order.id.task),
+        name: container_name(&order.id.slot, &order.id.task),
         engine: container.engine.into(),
         leftovers: vec![leftovers],
         guests: guests.collect(),
@@ -150,11 +151,6 @@ fn binds(container: &ContainerSpec, order: &StartOrder) -> (Vec<String>, Option<
         lent.unwrap_or(volume)
     };
     (all.map(bind).collect(), (!loan.parts.is_empty()).then_some(loan))
-}
-
-/// The name that the engine knows a container by.
-fn name_of(slot: &SlotId, task: &TaskName) -> String {
-    format!("muster-{}-{}-{task}", slot.service, slot.index)
 }
 
 /// The container's description for the engine.

@@ -49,6 +49,11 @@ pub struct Uploaded {
     /// The size of its files.
     #[serde(rename = "total_bytes_processed")]
     pub bytes: u64,
+    /// The numbers of files that the previous snapshot lacks, and that have changed since.
+    #[serde(default)]
+    pub(super) files_new: u64,
+    #[serde(default)]
+    pub(super) files_changed: u64,
 }
 
 impl Restic {

@@ -7,11 +7,14 @@ use muster_core::volume::staging::TEST;
 use tokio::process::Command;
 
 use super::fallback::restore_first;
-use super::restic::Restic;
+use super::restic::{Restic, Uploaded};
 use super::space;
 use crate::replica::backend::{Error, Progress};
 use crate::task_clock;
 use crate::volume::{Staging, VolumeError};
+
+/// The most passes over files that are in use. Each one reads only the files that have changed.
+const LIVE_PASSES: u32 = 4;
 
 pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutcome, Error> {
     let DataSource::Volumes(data) = &order.data else {
@@ -31,12 +34,47 @@ pub(crate) async fn run(order: &JobOrder, progress: &Progress) -> Result<JobOutc
             let source = |command: &mut Command| {
                 command.current_dir(SNAPSHOT_DIRECTORY).args(data.volumes.iter().map(|(name, _)| name));
             };
-            let uploaded = restic.upload(source, progress).await?;
-            restic.complete(uploaded, time, *keep, tested.as_deref()).await
+            if !data.is_live {
+                let uploaded = restic.upload(source, progress).await?;
+                return restic.complete(uploaded, time, *keep, tested.as_deref()).await;
+            }
+
+            let (uploaded, changed) = upload_live_files(&restic, source, progress).await?;
+            let mut outcome = restic.complete(uploaded, time, *keep, tested.as_deref()).await?;
+            if let JobOutcome::BackedUp { problem, .. } = &mut outcome
+                && changed > 0
+            {
+                problem.get_or_insert(format!(
+"{changed} files kept changing during the backup, and may be inconsistent in it, because volumes without DRBD have no \
+snapshots; install DRBD on two hosts, or keep such data in a managed database"
+));
+            }
+            Ok(outcome)
         }
         Work::Test(backup) => restorer(TEST).test(backup).await,
         Work::Restore { data: id, to, accept_loss, .. } => restorer(id).restore(*to, *accept_loss).await,
     }
+}
+
+/// V18: uploads files that their service may be writing, until one pass finds none that has changed since the previous pass.
+/// Returns the last upload, and the number of files that had changed.
+async fn upload_live_files(
+    restic: &Restic,
+    source: impl Fn(&mut Command),
+    progress: &Progress,
+) -> Result<(Uploaded, u64), Error> {
+    for pass in 1..LIVE_PASSES {
+        // A pass fails if a file is deleted just before it is read.
+        if let Ok(uploaded) = restic.upload(&source, progress).await
+            && uploaded.files_changed == 0
+            && (pass > 1 || uploaded.files_new == 0)
+        {
+            return Ok((uploaded, 0));
+        }
+    }
+    let uploaded = restic.upload(&source, progress).await?;
+    let changed = uploaded.files_changed;
+    Ok((uploaded, changed))
 }
 
 struct Restorer<'a> {

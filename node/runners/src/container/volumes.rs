@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path};
 
 use hyper::Method;
+use muster_core::spec::local_data::image_volume_name;
 use serde_json::{Value, json};
 
 use super::order::{Order, TASK_LABEL};
@@ -15,10 +16,6 @@ use crate::engine::Engine;
 
 /// The label with a volume's path in the container.
 const PATH_LABEL: &str = "muster.path";
-/// The maximum length of the path in the name, which becomes the name of a directory.
-const PATH_CHARS_MAX: usize = 64;
-/// Hexadecimal digits that distinguish tasks and paths whose readable parts are equal.
-const HASH_CHARS: usize = 8;
 
 /// Creates the volumes that are missing, and has the engine mount them.
 pub(super) async fn provide(engine: &Engine, order: &mut Order, image: &Value) -> Result<(), HoldError> {
@@ -27,13 +24,11 @@ pub(super) async fn provide(engine: &Engine, order: &mut Order, image: &Value) -
         if order.loan.as_ref().is_some_and(|loan| is_on_mount(&path, &loan.folder, &order.container)) {
             return Err(HoldError::VolumeOverMount(path));
         }
-        let name = name_of(&order.name, &task, &path);
+        let name = image_volume_name(&order.name, &task, &path);
         let volume = json!({ "Name": name, "Labels": { TASK_LABEL: task, PATH_LABEL: path } });
         // Both engines answer with the existing volume if there is one.
         ask(engine, "creating a volume", Method::POST, "/volumes/create", Some(&volume)).await?;
-        eprintln!(
-            "muster: {path} is stored in the volume {name}, which stays on this host when the service moves"
-        );
+        eprintln!("muster: {path} is stored in the volume {name}, on this host");
         let (list, entry) = if path.contains(':') {
             ("Mounts", json!({ "Type": "volume", "Source": name, "Target": path }))
         } else {
@@ -50,10 +45,18 @@ pub(super) async fn provide(engine: &Engine, order: &mut Order, image: &Value) -
 /// The image's volumes at whose paths the service file mounts nothing.
 fn undeclared(image: &Value, container: &Value) -> BTreeSet<String> {
     let binds = container["HostConfig"]["Binds"].as_array().into_iter().flatten();
-    let declared: BTreeSet<String> =
+    let mut declared: BTreeSet<String> =
         binds.filter_map(|bind| bind.as_str()?.split(':').nth(1)).map(normalized).collect();
+    let in_memory = container["HostConfig"]["Tmpfs"].as_object().into_iter().flatten();
+    declared.extend(in_memory.map(|(path, _)| normalized(path)));
+    &volume_paths(image) - &declared
+}
+
+/// The `VOLUME` paths of an image, from the engine's description of it.
+#[must_use]
+pub fn volume_paths(image: &Value) -> BTreeSet<String> {
     let paths = image["Config"]["Volumes"].as_object().into_iter().flatten();
-    paths.map(|(path, _)| normalized(path)).filter(|path| !declared.contains(path)).collect()
+    paths.map(|(path, _)| normalized(path)).collect()
 }
 
 /// Returns whether the innermost declared volume above `path` is one of the service's mounts, which are lent in `folder`.
@@ -77,15 +80,6 @@ fn normalized(path: &str) -> String {
         }
     }
     format!("/{}", names.join("/"))
-}
-
-/// Stored data is found by this name: it must be the same in every version.
-fn name_of(container: &str, task: &str, path: &str) -> String {
-    let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
-    let readable: String = path.chars().take(PATH_CHARS_MAX).map(plain).collect();
-    let hash: String =
-        blake3::hash(format!("{task}:{path}").as_bytes()).to_hex().chars().take(HASH_CHARS).collect();
-    format!("{container}{readable}-{hash}")
 }
 
 #[cfg(test)]
@@ -114,7 +108,7 @@ mod tests {
 
     #[test]
     fn tasks_and_paths_that_read_alike_get_different_volumes() {
-        let name = |task, path| name_of("muster-a-0-1-x", task, path);
+        let name = |task, path| image_volume_name("muster-a-0-1-x", task, path);
         assert_ne!(name("a/0/1-x", "/d"), name("a-0/1/x", "/d"));
         assert_ne!(name("a/0/1-x", "/d/e"), name("a/0/1-x", "/d-e"));
     }

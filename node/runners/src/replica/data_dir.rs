@@ -4,12 +4,14 @@
 //!   DATA                  the database
 //!   DATA.muster/          the record, unfinished copies, and the backend's own files
 //!   DATA.old-TIME         data of this service that was replaced or rewound; deleted only by keep_old_data
+//!   DATA.lost-TIME        the same, if it may have writes whose loss an operator has accepted; never deleted automatically
 //!   DATA.foreign-TIME     other data that an operator had replaced; never deleted
 //!   DATA.set-ID/          the result of a restore, or the data that it has replaced; see `parked`
 //! ```
 //!
 //! [`super::external`] has the parts of each of these that lie outside the data directory.
 
+mod deletion;
 mod install;
 
 use std::collections::BTreeMap;
@@ -25,12 +27,16 @@ use muster_core::promotion::{Data, Directive, FormerRole};
 use muster_guard::atomic_file::{self, Durability, Readers};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::deletion::delete_all;
 use super::backend::Error;
 use super::external::{External, Locks};
 use super::log_line;
 
 pub(super) const RECORD: &str = "instance.json";
 pub(super) const INCOMING: &str = "incoming";
+/// The kinds of this service's data that is set aside.
+const OLD: &str = "old";
+const LOST: &str = "lost";
 /// The fewest digits of the time, in milliseconds, in the name of a directory with old data.
 const TIME_DIGITS: usize = 13;
 
@@ -121,6 +127,8 @@ pub(super) struct DataDir {
     data: Data,
     /// The data is an unfinished copy or rewind. The data that preceded it has already been kept.
     is_disposable: bool,
+    /// The kind in the name of the next directory into which this service's data is set aside.
+    aside_kind: &'static str,
     /// The last role of data that another set has left.
     former_role: Option<FormerRole>,
     external: External,
@@ -155,6 +163,7 @@ impl DataDir {
             record,
             data: Data::Empty,
             is_disposable: false,
+            aside_kind: OLD,
             former_role: None,
             external: External::default(),
             locks: Locks::default(),
@@ -304,6 +313,11 @@ impl DataDir {
         Ok(path)
     }
 
+    /// Says whether the present data may have writes whose loss an operator has accepted, before it is replaced or rewound.
+    pub fn consider_accepted_loss(&mut self, directive: &Directive) {
+        self.aside_kind = if self.record.notes.may_have_lost_writes(directive) { LOST } else { OLD };
+    }
+
     /// The file that names the set which created a directory with old data.
     fn marker(&self, old: &Path) -> PathBuf {
         state_dir(&self.path).join(old.extension().unwrap_or_default())
@@ -329,7 +343,7 @@ impl DataDir {
 
     /// The time in a path of the form `DATA.old-TIME`.
     fn time_in_old_name(&self, path: &Path) -> Option<u64> {
-        let prefix = format!("{}.old-", self.path.display());
+        let prefix = format!("{}.{OLD}-", self.path.display());
         let digits = path.to_str()?.strip_prefix(&prefix)?;
         if digits.len() < TIME_DIGITS {
             return None;
@@ -361,7 +375,7 @@ pub(super) fn is_empty(path: &Path) -> io::Result<bool> {
     }
 }
 
-pub(super) async fn remove(path: &Path) -> Result<(), Error> {
+pub(crate) async fn remove(path: &Path) -> Result<(), Error> {
     match tokio::fs::remove_dir_all(path).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("remove", path)(error)),
         Ok(()) | Err(_) => Ok(()),

@@ -631,6 +631,7 @@ impl<B: Backend> Supervisor<B> {
 
     /// Returns the response of [`Step::Detach`], or the position of [`Step::Barrier`].
     async fn perform(&mut self, step: Step, directive: &Directive) -> Result<Option<Position>, Error> {
+        self.dir.consider_accepted_loss(directive);
         self.prepare(step, directive)?;
 
         match step {

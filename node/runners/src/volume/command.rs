@@ -7,7 +7,7 @@ use muster_core::id::ServiceName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::protocol::{Change, Provision, Provisioned, SOCKET};
+use super::protocol::{Change, CopyName, Provision, Provisioned, SOCKET};
 use super::record::Record;
 use super::{VolumeError, converge, handler, holder, pool, snapshot};
 use crate::exchange;
@@ -69,7 +69,9 @@ pub fn run(command: &Command, log: fn(&str)) -> Result<u8, VolumeError> {
         Command::ReleaseSnapshots { service, job } => {
             // A failure would keep the job from running on any host. The next inspection of the pool deletes them instead.
             let remove = |record: Record| snapshot::remove_for_job(&record.pool, job);
-            if let Err(error) = Record::read(service).and_then(|record| record.map_or(Ok(()), remove)) {
+            if let Err(error) = Record::read(service)
+                .and_then(|record| record.filter(|record| !record.is_local).map_or(Ok(()), remove))
+            {
                 log(&format!("cannot delete the snapshots of {job}: {error}"));
             }
             Ok(())
@@ -81,7 +83,8 @@ pub fn run(command: &Command, log: fn(&str)) -> Result<u8, VolumeError> {
 
 fn provision(request: &Provision) -> Provisioned {
     let mut result = pool::provision(request);
-    for copy in result.copies.iter_mut().filter(|copy| copy.obstacle.is_none()) {
+    let is_replicated = |name: &CopyName| request.copies.iter().any(|it| it.name == *name && !it.is_local);
+    for copy in result.copies.iter_mut().filter(|copy| copy.obstacle.is_none() && is_replicated(&copy.name)) {
         copy.obstacle = handler::inspect(&copy.name).err().map(pool::message);
         copy.error = copy.error.take().or_else(|| copy.obstacle.clone());
     }

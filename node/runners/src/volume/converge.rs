@@ -9,7 +9,7 @@ use muster_core::volume::report::{Disk, Observation};
 
 use super::protocol::{Change, Resource};
 use super::record::{self, Connection, Record};
-use super::{VolumeError, drbd, kernel, pool};
+use super::{VolumeError, drbd, kernel, local, pool};
 
 /// Enough to abandon, demote, remove, attach and connect. The agent asks again if more is left to do.
 const MAX_STEPS: usize = 8;
@@ -23,7 +23,8 @@ const DEMOTION_PAUSE: Duration = Duration::from_millis(50);
 #[must_use]
 pub fn needs_resize(resource: &Resource, seen: &Observation) -> bool {
     let is_usable_alone = resource.directive.is_single && seen.disk == Disk::UpToDate;
-    seen.is_primary
+    !resource.is_local
+        && seen.is_primary
         && (seen.is_in_sync() || is_usable_alone)
         && resource.volumes.iter().any(|volume| kernel::device_bytes(volume.minor) < volume.agreed_bytes)
 }
@@ -51,7 +52,9 @@ pub(super) fn change(change: &Change, agent: &Path) -> Result<(), VolumeError> {
             Some(_) | None => Err(VolumeError("the copy is not attached".to_owned())),
         },
         Change::Down(service) => with_record(service, |record, seen| {
-            if !seen.is_primary {
+            if record.is_local && seen.holder.is_none() {
+                local::detach(record)
+            } else if !seen.is_primary {
                 // A holder that has not promoted it waits for the new resource.
                 drbd::down(record)
             } else if seen.holder.is_some() {
@@ -78,15 +81,23 @@ fn take_step(resource: &Resource, secret: Option<&str>, agent: &Path) -> Result<
     let service = &resource.name.service;
     let _lock = record::lock(service)?;
 
-    let Some(record) = Record::read(service)? else {
+    // The agent of a local copy may have had another run directory.
+    let run_dir = agent.parent().unwrap_or(agent);
+    let Some(record) = Record::read(service)?.filter(|record| !record.is_of_other_agent(run_dir)) else {
         let attaches = next_step(&resource.directive, &Observation::default()) == Some(Step::Attach);
-        if attaches {
+        if attaches && resource.is_local {
+            local::attach(resource, agent)?;
+        } else if attaches {
             drbd::attach(resource, agent)?;
         }
         return Ok(attaches);
     };
     if !record.matches(resource) {
         return Err(VolumeError(format!("the previous copy of the volumes of {service} is still attached")));
+    }
+
+    if record.is_local {
+        return Ok(false);
     }
 
     let seen =

@@ -89,15 +89,7 @@ pub(super) fn attach(resource: &Resource, agent: &Path) -> Result<(), VolumeErro
 
     // Only now is it certain that the minors do not belong to another resource.
     let was_abandoned = record::remove(&abandoned_marker(&resource.name))?;
-    let record = Record {
-        name: resource.name.clone(),
-        pool: resource.pool.clone(),
-        minors: resource.volumes.iter().map(|volume| volume.minor).collect(),
-        agent: agent.to_owned(),
-        connection: None,
-        was_abandoned,
-        is_rolled_back,
-    };
+    let record = Record { was_abandoned, is_rolled_back, ..Record::new(resource, agent) };
     record.write()?;
 
     for (volume, disks) in resource.volumes.iter().zip(&disks) {

@@ -41,11 +41,7 @@ pub(super) fn format(
     owner: Option<&str>,
     log: &dyn Fn(&str),
 ) -> Result<(), VolumeError> {
-    let source = volume.import.as_deref().map(import::find).transpose()?;
-    let owner = match owner {
-        Some(owner) if source.is_none() => Some(find_owner(owner)?),
-        Some(_) | None => None,
-    };
+    let content = Content::find(volume, owner)?;
 
     log(&format!("formatting volume {} as {}", volume.name, volume.file_system.as_str()));
     let (program, options): (_, &[&str]) = match volume.file_system {
@@ -67,7 +63,7 @@ pub(super) fn format(
         .map_err(|errno| failed("mount", errno))?;
 
     // The file system is unmounted even if it could not be filled.
-    let filled = fill(&root, source.as_deref(), owner, log);
+    let filled = content.fill(&root, log);
     let unmounted = unmount(&root).map_err(|errno| failed("unmount", errno));
     let _in_use = fs::remove_dir(&root);
     filled.and(unmounted)
@@ -84,26 +80,38 @@ fn unmount(root: &Path) -> nix::Result<()> {
     Err(Errno::EBUSY)
 }
 
-fn fill(
-    root: &Path,
-    source: Option<&Path>,
+/// The first content of a volume.
+pub(super) struct Content {
+    /// The directory to import.
+    source: Option<PathBuf>,
+    /// The user and the group of an empty volume.
     owner: Option<(u32, u32)>,
-    log: &dyn Fn(&str),
-) -> Result<(), VolumeError> {
-    let failed = || VolumeError::io("cannot write to the new file system");
-    // Opened first, so that the flush reports every write error since then.
-    let directory = File::open(root).map_err(failed())?;
+}
 
-    // Databases refuse to initialize a directory that is not empty. e2fsck creates this one again when it needs it.
-    let _absent = fs::remove_dir(root.join("lost+found"));
-    if let Some((user, group)) = owner {
-        chown(root, Some(user), Some(group)).map_err(failed())?;
-    }
-    if let Some(source) = source {
-        import::copy(source, root, log)?;
+impl Content {
+    pub(super) fn find(volume: &Volume, owner: Option<&str>) -> Result<Self, VolumeError> {
+        let source = volume.import.as_deref().map(import::find).transpose()?;
+        let owner = owner.filter(|_| source.is_none()).map(find_owner).transpose()?;
+        Ok(Self { source, owner })
     }
 
-    disk::write_out(directory).map_err(failed())
+    /// Puts it into an empty directory, durably.
+    pub(super) fn fill(&self, root: &Path, log: &dyn Fn(&str)) -> Result<(), VolumeError> {
+        let failed = || VolumeError::io("cannot write to the new file system");
+        // Opened first, so that the flush reports every write error since then.
+        let directory = File::open(root).map_err(failed())?;
+
+        // Databases refuse to initialize a directory that is not empty. e2fsck creates this one again when it needs it.
+        let _absent = fs::remove_dir(root.join("lost+found"));
+        if let Some((user, group)) = self.owner {
+            chown(root, Some(user), Some(group)).map_err(failed())?;
+        }
+        if let Some(source) = &self.source {
+            import::copy(source, root, log)?;
+        }
+
+        disk::write_out(directory).map_err(failed())
+    }
 }
 
 fn find_owner(owner: &str) -> Result<(u32, u32), VolumeError> {

@@ -14,7 +14,9 @@ use nix::sys::signal::SigSet;
 
 use super::protocol::{Answer, Question, Resource, Volume};
 use super::record::{self, Record};
-use super::{VolumeError, agent, drbd, file_system, handler, presence, restore, snapshot, write_probe};
+use super::{
+    VolumeError, agent, drbd, file_system, handler, local, presence, restore, snapshot, write_probe,
+};
 use crate::mount;
 
 /// The time limit for the promotion and for each answer of the cluster. The restart policy applies after it.
@@ -28,6 +30,9 @@ const GROWTH_RETRY_ROUNDS: u32 = 60;
 /// The time for which a holder waits until the cluster has recorded that its disk has failed, and the interval of its checks.
 const REPORT_TIME: Duration = Duration::from_secs(5);
 const REPORT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The type of the mount of a local volume.
+const BIND: &str = "bind";
 
 /// The mount of a volume or a snapshot.
 #[derive(Clone, Debug, clap::Args)]
@@ -112,10 +117,20 @@ impl Order {
     fn hold_snapshot(&self, job: &ServiceName, log: fn(&str)) -> Result<(), VolumeError> {
         let resource = repeat(log, || self.find_intact_copy())?;
         let volume = self.volume_in(&resource)?;
-        let taken = snapshot::take_for_job(&resource, volume, job)?;
+        if resource.is_local {
+            log("the volume has no snapshots, so the job reads the files that its service uses");
+            return self.mount(&local::volume_directory(&resource, volume), BIND, "ro", log, || Ok(()));
+        }
 
+        let taken = snapshot::take_for_job(&resource, volume, job)?;
         let options = format!("{},{}", self.options, taken.options);
-        self.mount(&taken.device, volume, options.trim_start_matches(','), log, || Ok(()))
+        self.mount(
+            &taken.device,
+            volume.file_system.as_str(),
+            options.trim_start_matches(','),
+            log,
+            || Ok(()),
+        )
     }
 
     /// This host's copy, once the volume has a complete file system.
@@ -142,24 +157,44 @@ impl Order {
         }
 
         let volume = self.volume_in(&resource)?;
-        let device = drbd::device(volume.minor);
         record::forget_write_probe(volume.minor);
-        if !volume.is_formatted {
-            self.format(&record, &device, volume, log)?;
+        // V18: a conversion can be undone only if no task has started before the last import.
+        for new in resource.volumes.iter().filter(|it| !it.is_formatted) {
+            if new.name == volume.name || new.import.is_some() {
+                self.format(&record, &resource, new, log)?;
+            }
         }
-        if volume.is_restoring {
-            let source = snapshot::source(&resource, volume)?;
-            self.restore(&record, &source, &device, log)?;
-        }
-        file_system::repair_on_request(&device, volume.file_system, &self.options, &log)?;
-        file_system::check(&device, volume.file_system, &log)?;
+
+        let (source, kind) = if resource.is_local {
+            (local::volume_directory(&resource, volume), BIND)
+        } else {
+            (self.prepare_device(&record, &resource, volume, log)?, volume.file_system.as_str())
+        };
 
         let monitor = Monitor { record, volume: volume.clone(), path: PathBuf::from(&self.path), log };
         let start_threads = || {
             write_probe::start(monitor.record.clone(), volume.minor, &monitor.path)?;
             std::thread::Builder::new().name("monitor".to_owned()).spawn(|| monitor.run()).map(drop)
         };
-        self.mount(&device, volume, &self.options, log, start_threads)
+        self.mount(&source, kind, &self.options, log, start_threads)
+    }
+
+    /// Restores and checks the file system of a volume if it needs that, and returns its device.
+    fn prepare_device(
+        &self,
+        record: &Record,
+        resource: &Resource,
+        volume: &Volume,
+        log: fn(&str),
+    ) -> Result<PathBuf, VolumeError> {
+        let device = drbd::device(volume.minor);
+        if volume.is_restoring {
+            let source = snapshot::source(resource, volume)?;
+            self.restore(record, &source, &device, log)?;
+        }
+        file_system::repair_on_request(&device, volume.file_system, &self.options, &log)?;
+        file_system::check(&device, volume.file_system, &log)?;
+        Ok(device)
     }
 
     fn volume_in<'a>(&self, resource: &'a Resource) -> Result<&'a Volume, VolumeError> {
@@ -180,7 +215,9 @@ impl Order {
         let Some(record) = Record::read(service)?.filter(|record| record.matches(&resource)) else {
             return Ok(Err("the copy is not attached".to_owned()));
         };
-        handler::remove_host_name(service)?;
+        if !record.is_local {
+            handler::remove_host_name(service)?;
+        }
 
         // Each decision observes DRBD again, so the second one sees the result of the disconnection.
         let decide = || {
@@ -195,6 +232,7 @@ impl Order {
         Ok(match decide()? {
             Promotion::Wait(why) => Err(why.to_owned()),
             Promotion::Disconnect => Err("the other copy is still primary".to_owned()),
+            Promotion::Promote { .. } if record.is_local => Ok((record, resource)),
             Promotion::Promote { force } => match drbd::promote(&record, force) {
                 Ok(()) => Ok((record, resource)),
                 Err(error) => Err(format!("the copy cannot be promoted: {error}")),
@@ -206,21 +244,24 @@ impl Order {
     fn format(
         &self,
         record: &Record,
-        device: &Path,
+        resource: &Resource,
         volume: &Volume,
         log: fn(&str),
     ) -> Result<(), VolumeError> {
-        self.commit(record, Question::BeginFormat, log)?;
+        self.commit(record, &volume.name, Question::BeginFormat, log)?;
 
         // The thread gives the temporary mount a namespace of its own.
         let format = || {
+            if resource.is_local {
+                return local::format(resource, volume, self.owner.as_deref(), &log);
+            }
             mount::enter_new_namespace().map_err(|errno| VolumeError::io("cannot mount")(errno.into()))?;
-            file_system::format(device, volume, self.owner.as_deref(), &log)
+            file_system::format(&drbd::device(volume.minor), volume, self.owner.as_deref(), &log)
         };
         std::thread::scope(|scope| scope.spawn(format).join())
             .map_err(|_| VolumeError("formatting was interrupted".to_owned()))??;
 
-        self.commit(record, Question::FinishFormat, log)
+        self.commit(record, &volume.name, Question::FinishFormat, log)
     }
 
     /// V12. The grant follows the exclusive open, so that no other holder has mounted the volume since an earlier restore.
@@ -232,24 +273,24 @@ impl Order {
         log: fn(&str),
     ) -> Result<(), VolumeError> {
         let devices = restore::Devices::open(source, device)?;
-        self.commit(record, Question::BeginRestore, log)?;
+        self.commit(record, &self.volume.volume, Question::BeginRestore, log)?;
 
         log(&format!("restoring volume {} from its snapshot", self.volume));
         let written = devices.copy(&log).map_err(VolumeError::io("cannot restore the volume"))?;
         log(&format!("the volume is restored; {} KiB differed from the snapshot", written >> 10));
 
-        self.commit(record, Question::FinishRestore, log)
+        self.commit(record, &self.volume.volume, Question::FinishRestore, log)
     }
 
-    /// Has the agent commit a command about this volume.
+    /// Has the agent commit a command about a volume of this service.
     fn commit(
         &self,
         record: &Record,
+        volume: &VolumeName,
         question: fn(ServiceName, Generation, VolumeName) -> Question,
         log: fn(&str),
     ) -> Result<(), VolumeError> {
-        let question =
-            question(self.volume.service.clone(), Generation(self.generation), self.volume.volume.clone());
+        let question = question(self.volume.service.clone(), Generation(self.generation), volume.clone());
         repeat(log, || match agent::ask(record, &question, || true) {
             Answer::Done => Ok(Ok(())),
             Answer::Wait(why) => Ok(Err(why)),
@@ -261,7 +302,7 @@ impl Order {
     fn mount(
         &self,
         device: &Path,
-        volume: &Volume,
+        kind: &str,
         options: &str,
         log: fn(&str),
         when_mounted: impl FnOnce() -> std::io::Result<()>,
@@ -272,7 +313,7 @@ impl Order {
         let order = mount::Order {
             device: device.display().to_string(),
             path: self.path.clone(),
-            kind: volume.file_system.as_str().to_owned(),
+            kind: kind.to_owned(),
             options: options.to_owned(),
             shared: false,
             fenced: false,
@@ -322,7 +363,10 @@ impl Monitor {
             }
 
             rounds_to_growth = rounds_to_growth.saturating_sub(1);
-            if rounds_to_growth == 0 && !file_system::fills_device(&device, &self.path, kind) {
+            if rounds_to_growth == 0
+                && !self.record.is_local
+                && !file_system::fills_device(&device, &self.path, kind)
+            {
                 match file_system::grow(&device, &self.path, kind) {
                     Ok(()) => (self.log)("the file system has grown"),
                     Err(error) => {

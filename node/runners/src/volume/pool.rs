@@ -24,8 +24,8 @@ use muster_core::volume::report::{MAX_UNKNOWN, Pool};
 
 use self::name::{Kind, Part};
 use self::store::Store;
-use super::protocol::{Allocation, CopyName, Provision, Provisioned};
-use super::{VolumeError, staging, tool};
+use super::protocol::{Allocation, CopyName, Provision, Provisioned, Resource};
+use super::{VolumeError, local, staging, tool};
 
 /// The time after which [`provision`] stops zeroing logical volumes. Its next run continues.
 const ZEROING_PER_RUN: Duration = Duration::from_secs(15);
@@ -54,7 +54,23 @@ impl Disks {
 
 /// Creates, grows and deletes copies, takes the snapshots of operators, and reports on the pool. It can be killed at any point.
 pub(super) fn provision(request: &Provision) -> Provisioned {
-    reconcile(request, &*store::at(&request.pool), requirements::check(&request.pool))
+    let host = requirements::check(&request.pool);
+    let lacks_drbd = host.is_err() && nix::unistd::geteuid().is_root();
+    let mut result = reconcile(request, &*store::at(&request.pool), host);
+    if lacks_drbd {
+        result.pool.lacks_drbd = true;
+        result.pool.free_bytes = free_for_data(local::free_bytes(&request.pool));
+    }
+    result
+}
+
+/// Deletes a copy of either kind. Returns false if that is unfinished.
+fn delete(store: &dyn Store, pool: &str, name: &CopyName, has_drbd: bool) -> Result<bool, VolumeError> {
+    // A host without DRBD may lack the programs of its pool too, and then has no replicated copy.
+    if has_drbd || store.list().is_ok() {
+        copy::delete(store, name)?;
+    }
+    local::delete(pool, name)
 }
 
 /// Sets up the block devices of an existing volume, with their present sizes. It creates no storage.
@@ -74,8 +90,15 @@ fn reconcile(request: &Provision, store: &dyn Store, host: Result<(), VolumeErro
     // Deletions come first, because they free space.
     let unstaged = staging::discard(&request.pool, &request.discarded_staging);
     let deadline = clock::monotonic() + ZEROING_PER_RUN;
-    let deletions: Vec<_> = request.discarded.iter().map(|name| (name, copy::delete(store, name))).collect();
-    let allocate = |resource| {
+    let deletions: Vec<_> = request
+        .discarded
+        .iter()
+        .map(|name| (name, delete(store, &request.pool, name, obstacle.is_none())))
+        .collect();
+    let allocate = |resource: &Resource| {
+        if resource.is_local {
+            return local::provide(resource);
+        }
         let (volumes, error) = copy::provide(store, resource, &usable, deadline);
         Allocation {
             name: resource.name.clone(),
@@ -100,10 +123,12 @@ fn reconcile(request: &Provision, store: &dyn Store, host: Result<(), VolumeErro
         sector_bytes: free.as_ref().ok().and_then(|_| store.sector_bytes()).unwrap_or(0),
         error: free.err().map(message),
         undeleted: undeleted.map(message),
+        lacks_drbd: false,
         histories: unknown.iter().filter_map(history).collect(),
         unknown,
     };
-    let deleted = deletions.into_iter().filter(|(_, result)| result.is_ok()).map(|(name, _)| name.clone());
+    let deleted =
+        deletions.into_iter().filter(|(_, result)| *result == Ok(true)).map(|(name, _)| name.clone());
     Provisioned { pool, copies, deleted: deleted.collect(), staged: staging::list(&request.pool) }
 }
 
@@ -117,6 +142,7 @@ fn unknown(request: &Provision, store: &dyn Store) -> Vec<String> {
     names.retain(|name| !is_known(name));
     // Data comes first, because the cluster creates no empty volume beside it.
     names.sort_by_key(|name| Part::parse(name).is_none_or(|part| part.kind != Kind::Data));
+    names.splice(..0, local::unknown(&request.pool, &known));
     names.truncate(MAX_UNKNOWN);
     names
 }

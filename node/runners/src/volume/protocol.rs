@@ -45,6 +45,12 @@ pub struct Resource {
     pub mark: u64,
     /// V13: the request for a snapshot of each volume.
     pub kept: Option<Revision>,
+    /// V18: whether each volume is a directory.
+    #[serde(default)]
+    pub is_local: bool,
+    /// V18: whether the size of their files is to be reported.
+    #[serde(default)]
+    pub is_measured: bool,
 }
 
 /// V17: a volume that is not yet part of the DRBD resource, and therefore has no data on any host.

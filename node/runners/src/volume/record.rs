@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use muster_core::id::{Revision, ServiceName};
 use muster_core::volume::Endpoint;
-use muster_core::volume::report::{Observation, Usage};
+use muster_core::volume::report::{Disk, Link, Observation, Usage};
 use muster_guard::atomic_file::{self, Durability, Readers};
 use rustix::fs::{FlockOperation, flock};
 use serde::de::DeserializeOwned;
@@ -40,6 +40,9 @@ pub struct Record {
     /// See [`Observation::is_rolled_back`].
     #[serde(default)]
     pub(super) is_rolled_back: bool,
+    /// V18: whether it only consists of directories, so that the kernel does not have it.
+    #[serde(default)]
+    pub is_local: bool,
 }
 
 /// The configuration of a connection.
@@ -73,6 +76,24 @@ impl Connection {
 }
 
 impl Record {
+    pub(super) fn new(resource: &Resource, agent: &Path) -> Self {
+        Self {
+            name: resource.name.clone(),
+            pool: resource.pool.clone(),
+            minors: resource.volumes.iter().map(|volume| volume.minor).collect(),
+            agent: agent.to_owned(),
+            connection: None,
+            was_abandoned: false,
+            is_rolled_back: false,
+            is_local: false,
+        }
+    }
+
+    /// Whether it is a local copy of an agent with another run directory, as in `muster dev`.
+    #[must_use]
+    pub fn is_of_other_agent(&self, run_dir: &Path) -> bool {
+        self.is_local && self.agent.parent() != Some(run_dir)
+    }
     /// Reads all records. Read them before [`Kernel::read`]: a connection is recorded before it is made, so the observation is
     /// then never attributed to a newer peer (V9).
     ///
@@ -109,6 +130,7 @@ impl Record {
     #[must_use]
     pub fn matches(&self, resource: &Resource) -> bool {
         self.name == resource.name
+            && self.is_local == resource.is_local
             && self.minors.iter().eq(resource.volumes.iter().map(|volume| &volume.minor))
     }
 
@@ -117,9 +139,21 @@ impl Record {
     /// # Errors
     /// If it is unknown whether a mount holder is alive.
     pub fn observe(&self, kernel: &Kernel) -> io::Result<Observation> {
+        let holder = presence::holder(&self.name.service)?;
+        if self.is_local {
+            let is_primary = holder.is_some();
+            return Ok(Observation {
+                link: Link::StandAlone,
+                disk: Disk::UpToDate,
+                is_primary,
+                holder,
+                ..Observation::default()
+            });
+        }
+
         Ok(Observation {
             peer_number: self.connection.map(|connection| connection.peer_number),
-            holder: presence::holder(&self.name.service)?,
+            holder,
             was_abandoned: self.was_abandoned,
             is_rolled_back: self.is_rolled_back,
             ..kernel.observe(&self.minors)

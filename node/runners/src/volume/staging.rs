@@ -52,6 +52,10 @@ impl Staging {
 
     /// Checks that `bytes` more can be staged, and that the pool then has space for a new copy of the volumes.
     pub fn check_space(&self, bytes: u64) -> Result<(), VolumeError> {
+        if self.data.restores_directories {
+            // The import copies the staged files.
+            return space::check(&self.path, bytes.saturating_mul(2)).map_err(VolumeError);
+        }
         space::check(&self.path, bytes).map_err(VolumeError)?;
 
         let pool = &self.data.pool;
@@ -77,6 +81,10 @@ impl Staging {
                 return Err(VolumeError(format!(
                     "the backup has no volume {name}; choose a time at which the service had it"
                 )));
+            }
+
+            if self.data.restores_directories {
+                continue;
             }
 
             let mut bytes = import::disk_usage(&path)?;
@@ -149,7 +157,7 @@ fn make_sparse(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn delete(path: &Path) -> Result<(), VolumeError> {
+pub(super) fn delete(path: &Path) -> Result<(), VolumeError> {
     // A partly deleted directory must not count as complete.
     let _absent = fs::remove_file(path.join(COMPLETE));
     match fs::remove_dir_all(path) {
@@ -164,7 +172,7 @@ pub(super) fn list(pool: &str) -> Vec<String> {
     entries.filter_map(|entry| entry.file_name().into_string().ok()).take(MAX_LISTED).collect()
 }
 
-/// Deletes the listed directories that have these names. An unfinished deletion ends with this process.
+/// Deletes the listed directories that have these names.
 pub(super) fn discard(pool: &str, names: &[String]) -> Result<(), VolumeError> {
     let root = PathBuf::from(staging::root(pool));
     let mut found = list(pool);
@@ -173,10 +181,15 @@ pub(super) fn discard(pool: &str, names: &[String]) -> Result<(), VolumeError> {
         return Ok(());
     }
 
+    delete_for_a_while(found.iter().map(|name| root.join(name)).collect()).map(drop)
+}
+
+/// Deletes directories for a limited time, and returns whether they are gone. An unfinished deletion ends with this process.
+pub(super) fn delete_for_a_while(paths: Vec<PathBuf>) -> Result<bool, VolumeError> {
     let (sender, receiver) = mpsc::sync_channel(1);
-    let work = move || sender.send(found.iter().try_for_each(|name| delete(&root.join(name))));
+    let work = move || sender.send(paths.iter().try_for_each(|path| delete(path)));
     std::thread::Builder::new().spawn(work).map_err(VolumeError::io("cannot start a thread"))?;
-    receiver.recv_timeout(DELETION_PER_RUN).unwrap_or(Ok(()))
+    receiver.recv_timeout(DELETION_PER_RUN).map_or(Ok(false), |deleted| deleted.map(|()| true))
 }
 
 #[cfg(test)]
@@ -184,7 +197,12 @@ mod tests {
     use super::*;
 
     fn staged(pool: &Path, id: &str) -> Staging {
-        let data = VolumeData { pool: pool.display().to_string(), volumes: vec![("data".to_owned(), MIB)] };
+        let data = VolumeData {
+            pool: pool.display().to_string(),
+            volumes: vec![("data".to_owned(), MIB)],
+            is_live: false,
+            restores_directories: false,
+        };
         let staging = Staging::new(&data, "git", id);
         staging.create().unwrap();
         staging

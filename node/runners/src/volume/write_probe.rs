@@ -66,8 +66,10 @@ impl Condition {
             device: root.metadata()?.dev(),
             is_read_only: counts.f_flag.contains(StatVfsMountFlags::RDONLY),
             has_space: counts.f_bavail > 0,
-            has_inodes: counts.f_favail > 0,
-            has_few_inodes: used.saturating_mul(100) >= counts.f_files.saturating_mul(NEARLY_FULL_PERCENT),
+            // Some file systems below a local volume, such as Btrfs, count no inodes.
+            has_inodes: counts.f_favail > 0 || counts.f_files == 0,
+            has_few_inodes: counts.f_files > 0
+                && used.saturating_mul(100) >= counts.f_files.saturating_mul(NEARLY_FULL_PERCENT),
         })
     }
 }

@@ -164,8 +164,13 @@ impl Database {
     }
 
     pub async fn act(&self, act: Act) -> Result<v1::ActReply, tonic::Status> {
-        let request =
-            v1::ActOnServiceRequest { request: None, service: "db".into(), act: Some(act), conditions: None };
+        let request = v1::ActOnServiceRequest {
+            request: None,
+            service: "db".into(),
+            act: Some(act),
+            conditions: None,
+            replace_data: false,
+        };
         self.solo.cluster().act_on_service(request).await.map(tonic::Response::into_inner)
     }
 

@@ -34,6 +34,7 @@ pub(super) fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
         .chain(crate::volume::stored::records(&state.volumes).map(Record::Volume))
         .chain(crate::ingress::records(&state.ingress).map(Record::Ingress))
         .chain(crate::repository::stored::records(&state.data_backups).map(Record::Repository))
+        .chain(crate::data::records(&state.data).map(Record::Data))
 }
 
 fn control(state: &State) -> v1::StoredControl {

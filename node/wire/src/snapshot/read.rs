@@ -54,6 +54,7 @@ enum Kind {
     Volume,
     Ingress,
     Repository,
+    Data,
 }
 
 impl Kind {
@@ -82,6 +83,7 @@ impl Kind {
             Record::Volume(_) => Self::Volume,
             Record::Ingress(_) => Self::Ingress,
             Record::Repository(_) => Self::Repository,
+            Record::Data(_) => Self::Data,
         }
     }
 
@@ -110,6 +112,7 @@ impl Kind {
             Self::Volume => "volume",
             Self::Ingress => "ingress",
             Self::Repository => "repository",
+            Self::Data => "data",
         }
     }
 }
@@ -260,6 +263,7 @@ impl StateReader {
             Record::Volume(record) => crate::volume::stored::read(&mut state.volumes, record)?,
             Record::Ingress(record) => crate::ingress::read(&mut state.ingress, record)?,
             Record::Repository(record) => repository::stored::read(&mut state.data_backups, record)?,
+            Record::Data(record) => crate::data::read(&mut state.data, record)?,
         })
     }
 }

@@ -49,7 +49,8 @@ fn header(state: &State) -> v1::StateHeader {
     let (audit_changes, audit_refusals) = state.audit.totals();
     v1::StateHeader {
         version: match state.features {
-            features::LEVEL_18_REBOOT_TURNS.. => STATE_VERSION,
+            features::LEVEL_20_DATA_RECORDS.. => STATE_VERSION,
+            features::LEVEL_18_REBOOT_TURNS.. => 16,
             features::LEVEL_17_REPOSITORY.. => 15,
             features::LEVEL_16_DEFERRED_CLOSE.. => 14,
             features::LEVEL_15_DISK_MARKS.. => 13,

@@ -37,6 +37,7 @@ pub(super) fn pool_to_proto(node: NodeId, pool: &Pool) -> v1::StoredVolumePool {
         unknown: pool.unknown.clone(),
         undeleted: pool.undeleted.clone(),
         sector_bytes: pool.sector_bytes,
+        lacks_drbd: pool.lacks_drbd,
         histories: pool.histories.iter().cloned().map(history).collect(),
     }
 }
@@ -63,11 +64,23 @@ pub(super) fn pool_from_proto(pool: v1::StoredVolumePool) -> Result<(NodeId, Poo
         unknown,
         undeleted,
         sector_bytes,
+        lacks_drbd,
         ..
     } = pool;
     Ok((
         NodeId(node),
-        Pool { location, endpoint, free_bytes, has_xfs, error, unknown, undeleted, sector_bytes, histories },
+        Pool {
+            location,
+            endpoint,
+            free_bytes,
+            has_xfs,
+            error,
+            unknown,
+            undeleted,
+            sector_bytes,
+            histories,
+            lacks_drbd,
+        },
     ))
 }
 
@@ -139,6 +152,7 @@ fn volume_to_proto(volume: &VolumeReport) -> v1::VolumeDeviceReport {
         name: volume.name.to_string(),
         allocated_bytes: volume.allocated_bytes,
         device_bytes: volume.device_bytes,
+        content_bytes: volume.content_bytes,
         used_bytes: volume.usage.map(|usage| usage.used_bytes),
         free_bytes: volume.usage.map_or(0, |usage| usage.free_bytes),
         kept_request: volume.kept.as_ref().map_or(0, |kept| kept.request.0),
@@ -165,6 +179,7 @@ fn volume_from_proto(volume: v1::VolumeDeviceReport) -> Result<VolumeReport, Dec
         name: super::name(&volume.name)?,
         allocated_bytes: volume.allocated_bytes,
         device_bytes: volume.device_bytes,
+        content_bytes: volume.content_bytes,
         usage: volume.used_bytes.map(|used_bytes| Usage { used_bytes, free_bytes: volume.free_bytes }),
         snapshot: result.map(|result| SnapshotReport { request: Revision(volume.snapshot_request), result }),
     })

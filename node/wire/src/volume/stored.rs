@@ -5,9 +5,12 @@ use std::sync::Arc;
 use muster_core::id::{NodeId, Revision, ServiceName};
 use muster_core::spec::volume::{FileSystem, VolumeId};
 use muster_core::time::Timestamp;
-use muster_core::volume::{Kept, Move, Restore, Snapshot, Verified, Volume, VolumeCopy, VolumeSet, Volumes};
+use muster_core::volume::{
+    Conversion, Kept, Move, Restore, Snapshot, Verified, Volume, VolumeCopy, VolumeSet, Volumes,
+};
 use muster_proto::v1;
 use muster_proto::v1::stored_volume_record::Kind;
+use muster_proto::v1::stored_volume_set::Conversion as StoredConversion;
 
 use super::{file_system, id_from_proto, id_to_proto, name, report, source_from_proto, source_to_proto};
 use crate::error::{DecodeError, at_position, required, service_name};
@@ -67,6 +70,7 @@ fn set_to_proto(service: &ServiceName, set: &VolumeSet) -> v1::StoredVolumeSet {
         agreed_bytes: volume.agreed_bytes,
         formatted: volume.is_formatted,
         pending_since_ms: volume.pending_since.map(|since| since.0),
+        source: volume.source.clone(),
         snapshot: volume.snapshot.map(|it| v1::StoredVolumeSnapshot {
             request: it.request.0,
             node: it.node.0,
@@ -94,6 +98,12 @@ fn set_to_proto(service: &ServiceName, set: &VolumeSet) -> v1::StoredVolumeSet {
         retired: set.retired.iter().copied().map(id_to_proto).collect(),
         verifying: set.verifying.map(|request| request.0),
         history: set.history.map(|begin| begin.0),
+        local: set.is_local,
+        conversion: set.conversion.clone().map(|conversion| match conversion {
+            Conversion::Stopping => StoredConversion::Stopping(true),
+            Conversion::Importing => StoredConversion::Importing(true),
+            Conversion::Failed(why) => StoredConversion::ConversionError(why),
+        }),
         kept_request: set.kept.map(|kept| kept.request.0),
         kept_decided: set.kept.is_some_and(|kept| kept.is_decided),
         kept_ms: set.kept.map_or(0, |kept| kept.time.0),
@@ -118,6 +128,12 @@ fn set_from_proto(set: v1::StoredVolumeSet) -> Result<VolumeSet, DecodeError> {
         retired: set.retired.into_iter().map(id_from_proto).collect(),
         verifying: set.verifying.map(Revision),
         history: set.history.map(Revision),
+        is_local: set.local,
+        conversion: set.conversion.map(|conversion| match conversion {
+            StoredConversion::Stopping(_) => Conversion::Stopping,
+            StoredConversion::Importing(_) => Conversion::Importing,
+            StoredConversion::ConversionError(why) => Conversion::Failed(why),
+        }),
         kept: set.kept_request.map(|request| Kept {
             request: Revision(request),
             time: Timestamp(set.kept_ms),
@@ -148,6 +164,7 @@ fn volume_from_proto(volume: &v1::StoredVolume) -> Result<Volume, DecodeError> {
         agreed_bytes: volume.agreed_bytes,
         is_formatted: volume.formatted,
         pending_since: volume.pending_since_ms.map(Timestamp),
+        source: volume.source.clone(),
         snapshot: volume.snapshot.map(snapshot).transpose()?,
     })
 }

@@ -482,13 +482,13 @@ pub fn audit_record() -> impl Strategy<Value = AuditRecord> {
 
 pub fn command() -> impl Strategy<Value = Command> {
     prop_oneof![
-        node_command(),
-        session_command(),
-        report_command(),
-        service_command(),
-        trust_command(),
-        secret_command(),
-        record_calls(),
+        node_command().boxed(),
+        session_command().boxed(),
+        report_command().boxed(),
+        service_command().boxed(),
+        trust_command().boxed(),
+        secret_command().boxed(),
+        record_calls().boxed(),
         control_command(),
     ]
 }

@@ -327,6 +327,7 @@ pub fn control_command() -> BoxedStrategy<Command> {
         crate::volume_strategy::command(),
         crate::ingress_strategy::command(),
         prop::sample::select(crate::golden::repository::commands()).boxed(),
+        prop::sample::select(crate::golden::data::commands()).boxed(),
     ]
     .boxed()
 }

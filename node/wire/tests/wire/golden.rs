@@ -3,6 +3,7 @@
 
 mod access;
 mod control;
+pub mod data;
 mod endpoints;
 mod ingress;
 mod jobs;
@@ -447,6 +448,7 @@ fn kind(command: &Command) -> &'static str {
         Command::PutIngressSecret(_) => "put_ingress_secret",
         Command::Volume(_) => "volume",
         Command::Repository(_) => "repository",
+        Command::Data(_) => "data",
         Command::IfUnchanged { .. } => "if_unchanged",
     }
 }
@@ -496,6 +498,7 @@ fn the_bytes_of_every_kind_of_command_stay_as_recorded() {
             node: NodeId(2),
             change: NodeChange::DrainForReboot(DrainOptions { deadline: None, max_parallel: 3, force: true }),
         }])
+        .chain(data::commands())
     {
         record(&mut actual, kind(&command), &proposed(command));
     }

@@ -439,6 +439,7 @@ fn set_without_upgrade() -> BoxedStrategy<ReplicaSet> {
                     stale_nodes,
                     failback: FailbackRecord::default(),
                     space_switchover: None,
+                    accepted_loss: timeline / 2,
                 }
             },
         )

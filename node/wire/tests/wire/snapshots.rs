@@ -117,6 +117,15 @@ fn the_tables_of_the_backup_repository_round_trip() {
 }
 
 #[test]
+fn the_records_of_data_round_trip() {
+    let mut state = full_state();
+    let spec = state.services.values().next().unwrap().spec.clone();
+    state.data =
+        golden::data::tables(spec, muster_core::promotion::ReplicaSet::new("a".to_owned(), state.now));
+    assert_eq!(read(records(&state, SessionKeys::Include)).unwrap(), state);
+}
+
+#[test]
 fn a_snapshot_begins_with_its_header() {
     assert!(matches!(read([]), Err(SnapshotError::NoHeader)));
     let records = records(&full_state(), SessionKeys::Include);
@@ -127,7 +136,7 @@ fn a_snapshot_begins_with_its_header() {
 fn a_newer_version_is_refused() {
     let header = v1::StateHeader { version: STATE_VERSION + 1, ..Default::default() };
     let read = read([StateRecord { record: Some(Record::Header(header)) }]);
-    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 17, known: 16 })));
+    assert!(matches!(read, Err(SnapshotError::NewerVersion { found: 18, known: 17 })));
 }
 
 #[test]
@@ -154,10 +163,11 @@ fn the_snapshot_version_rises_with_the_feature_level() {
         features::LEVEL_15_SUSPENSION,
         features::LEVEL_16_DEFERRED_CLOSE,
         features::LEVEL_17_REPOSITORY,
+        features::LEVEL_18_REBOOT_TURNS,
         features::HIGHEST,
     ]
     .map(version);
-    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16]);
+    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17]);
 }
 
 #[test]

@@ -13,8 +13,8 @@ use muster_core::volume::report::{
     CopyReport, DataHistory, Disk, Link, Observation, Pool, Progress, SnapshotReport, Usage, VolumeReport,
 };
 use muster_core::volume::{
-    CopyId, Endpoint, HostCommand, Import, Kept, Move, OperatorCommand, Restore, Snapshot, Verified, Volume,
-    VolumeCommand, VolumeCopy, VolumeSet, Volumes,
+    Conversion, CopyId, Endpoint, HostCommand, Import, Kept, Move, OperatorCommand, Restore, Snapshot,
+    Verified, Volume, VolumeCommand, VolumeCopy, VolumeSet, Volumes,
 };
 use proptest::collection::vec;
 use proptest::option;
@@ -45,8 +45,15 @@ fn import() -> impl Strategy<Value = Import> {
 }
 
 pub fn specs() -> BoxedStrategy<Vec<VolumeSpec>> {
-    let volume = (name(), number(), select(FileSystem::VALUES), select(WhenAlone::VALUES))
-        .prop_map(|(name, size, file_system, when_alone)| VolumeSpec { name, size, file_system, when_alone });
+    let volume =
+        (name(), number(), select(FileSystem::VALUES), select(WhenAlone::VALUES), option::of(text()))
+            .prop_map(|(name, size, file_system, when_alone, source)| VolumeSpec {
+                name,
+                size,
+                file_system,
+                when_alone,
+                source,
+            });
     vec(volume, 0..2).boxed()
 }
 
@@ -78,6 +85,7 @@ fn pool() -> BoxedStrategy<Arc<Pool>> {
                 undeleted,
                 sector_bytes,
                 histories,
+                lacks_drbd: !has_xfs,
             })
         })
         .boxed()
@@ -120,6 +128,7 @@ fn volume_report() -> BoxedStrategy<VolumeReport> {
             usage,
             snapshot,
             kept,
+            content_bytes: usage.map(|it| it.used_bytes / 2),
         })
         .boxed()
 }
@@ -197,6 +206,7 @@ fn volume() -> BoxedStrategy<Volume> {
             is_formatted,
             pending_since: snapshot.map(|it| it.time),
             snapshot,
+            source: is_formatted.then(|| "shop_data".to_owned()),
         })
         .boxed()
 }
@@ -226,10 +236,15 @@ fn set() -> BoxedStrategy<Arc<VolumeSet>> {
         option::of(verified),
         option::of(kept),
         option::of(revision()),
+        option::of(select(vec![
+            Conversion::Stopping,
+            Conversion::Importing,
+            Conversion::Failed("full".to_owned()),
+        ])),
     );
     (any::<(u8, u64, bool)>(), vec(volume(), 0..3), vec(copy, 0..3), vec(copy_id(), 0..3), requests)
         .prop_map(|((index, epoch, is_initialized), volumes, copies, retired, requests)| {
-            let (forced, moving, verifying, verified, kept, history) = requests;
+            let (forced, moving, verifying, verified, kept, history, conversion) = requests;
             Arc::new(VolumeSet {
                 index,
                 volumes,
@@ -243,6 +258,8 @@ fn set() -> BoxedStrategy<Arc<VolumeSet>> {
                 verified,
                 kept,
                 history,
+                conversion,
+                is_local: index % 2 == 0,
             })
         })
         .boxed()

@@ -22,7 +22,7 @@ fn data() -> VolumeName {
 /// Declares the service, and reports a pool on every node.
 fn declaration(state: &State, service: &ServiceName) -> Vec<Command> {
     let (file_system, when_alone) = (FileSystem::Ext4, WhenAlone::GoOn);
-    let volume = VolumeSpec { name: data(), size: 1 << 30, file_system, when_alone };
+    let volume = VolumeSpec { name: data(), size: 1 << 30, file_system, when_alone, source: None };
     let mut spec = scene::spec(service.as_str(), Mode::Exclusive).with_volumes(vec![volume]);
     let (path, kind, options) = ("/srv".to_owned(), String::new(), String::new());
     spec.tasks[0].mounts =

@@ -150,8 +150,13 @@ impl Registers {
         if_revision: Option<u64>,
         id: Option<v1::RequestId>,
     ) -> Answer {
-        let request =
-            v1::ApplyRequest { request: id, services: self.specs(value), if_revision, dry_run: false };
+        let request = v1::ApplyRequest {
+            request: id,
+            services: self.specs(value),
+            if_revision,
+            dry_run: false,
+            replace_data: false,
+        };
         let declare = |mut agent: api::Client| async move { agent.apply(timed(request)).await };
         answer(api.ask_agent(agent, ANSWER_LIMIT, declare))
     }

@@ -4,7 +4,7 @@ use muster_proto::v1 as pb;
 use muster_view::outcome::Outcome;
 use pb::act_on_service_request::Act;
 
-use super::specs;
+use super::{data, specs};
 use crate::cli::service::{RemoveArgs, SetImageArgs, WaitingArgs};
 use crate::command::{Run, each_once, find_service, listed, names_and_last};
 use crate::exit::Exit;
@@ -59,7 +59,7 @@ async fn ask(run: &mut Run, names: &[String], act: &Act) -> Result<Replies, Fail
             conditions: run.client.conditions(),
             ..Default::default()
         };
-        match run.client.act_on_service(request).await {
+        match send(run, request).await {
             Ok(reply) => asked.push((service, run.client.keep_plan(reply))),
             Err(failure) => {
                 if !asked.is_empty() {
@@ -70,6 +70,15 @@ async fn ask(run: &mut Run, names: &[String], act: &Act) -> Result<Replies, Fail
         }
     }
     Ok(Replies(asked))
+}
+
+/// Sends a request, and repeats a rollback that changes the service's storage if the operator confirms that.
+async fn send(run: &mut Run, request: pb::ActOnServiceRequest) -> Result<pb::ActReply, Failure> {
+    match run.client.act_on_service(request.clone()).await {
+        Err(failure) => data::confirm_refused(run, failure)?,
+        reply => return reply,
+    }
+    run.client.act_on_service(pb::ActOnServiceRequest { replace_data: true, ..request }).await
 }
 
 /// Runs an operation, and waits until the services run unless they are stopped.

@@ -79,6 +79,11 @@ pub(super) const SERVICES: &[Route] = &[
     action("removeService", "DELETE /v1/services/{service}", "service remove")
         .summary("Stop a service and remove it from the cluster")
         .confirms(),
+    Route::new("deleteServiceData", "DELETE /v1/services/{service}/data", "service delete-data")
+        .admin(&["AdministerVolume"])
+        .named()
+        .detaches()
+        .confirms(),
     Route::new("explainService", "GET /v1/services/{service}/explain", "service explain")
         .viewer(&["Explain"])
         .operands(&[Instance("")])
@@ -107,7 +112,9 @@ pub(super) const SERVICES: &[Route] = &[
     action("setImage", "POST /v1/services/{service}/image", "service set-image")
         .operands(&[Name(""), Required("image", Kind::Text, "Image reference with a tag or a digest")])
         .flags(&["task"]),
-    action("rollBackService", "POST /v1/services/{service}/rollback", "service rollback").flags(&["to"]),
+    action("rollBackService", "POST /v1/services/{service}/rollback", "service rollback")
+        .flags(&["to"])
+        .confirms(),
     Route::new("getRollout", "GET /v1/services/{service}/rollout", "service rollout status")
         .summary("Show the progress of a rollout")
         .viewer(&["GetStatus"])

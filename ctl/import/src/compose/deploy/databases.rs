@@ -1,17 +1,22 @@
 //! Replaces a container with `managed: true` by a replicated database with the same user, database and password.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
+use muster_core::data::{CONTAINER_LABEL, SOURCE_LABEL};
 use muster_core::id::{SecretName, ServiceName, TaskName};
 use muster_core::spec::driver::postgres::{DERIVED, DatabaseEntry, Parameter};
 use muster_core::spec::file::{EngineEntry, PortEntry, PostgresEntry, SecretEntry, ServiceEntry, TaskEntry};
+use muster_core::spec::local_data::HostVolume;
 use muster_core::spec::port::HostPort;
 use muster_core::spec::shorthand::engine::AccountEntry;
 use muster_core::state::image::repository_and_tag;
 
 use super::super::super::{service_name, shell_quoted};
 use super::super::files;
+use super::super::known::{self, Existing, WantedDatabase};
 use super::super::member::Member;
+use super::super::replicate::Origin;
 use super::builds::Build;
 use super::secrets::Secrets;
 
@@ -21,11 +26,16 @@ pub const PORT_NAME: &str = "db";
 /// Options of Redis that the role commands set themselves.
 const OWN_REDIS_OPTIONS: [&str; 5] = ["--appendonly", "--appendfsync", "--bind", "--dir", "--protected-mode"];
 
+/// The directories in which the images keep their data.
+const DATA_PATHS: [&str; 3] = ["/var/lib/postgresql", "/var/lib/mysql", "/data"];
+
 /// A managed database.
 pub struct Database {
     /// The container that it replaces.
     pub member: Member,
     service: ServiceName,
+    /// The value of [`SOURCE_LABEL`].
+    source: Option<String>,
     task: TaskEntry,
     /// The port at which the other containers expect it.
     pub port: u16,
@@ -35,10 +45,52 @@ pub struct Database {
     copy: String,
 }
 
+/// Converts the managed containers. Each keeps the service that the cluster has for its volume or its name.
+pub fn read_all(
+    members: Vec<Member>,
+    origin: &Origin<'_>,
+    existing: &Existing,
+    builds: &[Build],
+    secrets: &mut Secrets,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Database>, String> {
+    let mut wanted = Vec::new();
+    for member in &members {
+        wanted.push(WantedDatabase {
+            container: member.task_name(),
+            source: data_volume(member).map(|source| known::source_label(&origin.identity(source))),
+            base: service_name(&format!("{}-{}", origin.project, member.name))?,
+        });
+    }
+
+    let services = known::database_names(&wanted, existing)?;
+    let mut databases = Vec::new();
+    for ((member, service), wanted) in members.into_iter().zip(services).zip(wanted) {
+        databases.push(Database::read(member, service, wanted.source, builds, secrets, warnings)?);
+    }
+    Ok(databases)
+}
+
+/// The volume or the directory in which a container keeps its data.
+fn data_volume(member: &Member) -> Option<&str> {
+    let entries = member.container().volumes.iter();
+    let writable =
+        entries.filter_map(|entry| Some((HostVolume::parse(entry, |_| false)?, entry.split(':').nth(1)?)));
+    let has_data = |target: &str| {
+        DATA_PATHS.iter().any(|path| Path::new(target).starts_with(path))
+            || member.variable("PGDATA").is_some_and(|data| Path::new(data).starts_with(target))
+    };
+    writable
+        .filter(|(volume, target)| volume.is_writable && has_data(target))
+        .min_by_key(|(_, target)| *target)
+        .map(|it| it.0.source)
+}
+
 impl Database {
-    pub fn read(
+    fn read(
         member: Member,
-        project: &str,
+        service: ServiceName,
+        source: Option<String>,
         builds: &[Build],
         secrets: &mut Secrets,
         warnings: &mut Vec<String>,
@@ -46,7 +98,8 @@ impl Database {
         let name = member.name.clone();
         let is_built = builds.iter().any(|build| build.is_image_of(&member));
         let mut database = Self {
-            service: service_name(&format!("{project}-{name}"))?,
+            service,
+            source,
             member,
             task: TaskEntry { name: TaskName::new("server").ok(), ..TaskEntry::default() },
             port: 0,
@@ -250,8 +303,11 @@ impl Database {
     /// The service, whose server listens on `port` and is published at `publish`.
     pub fn into_entry(mut self, port: u16, publish: u16) -> ServiceEntry {
         self.task.postgres.iter_mut().for_each(|postgres| postgres.port = Some(port));
+        let mut labels = BTreeMap::from([(CONTAINER_LABEL.to_owned(), self.member.task_name())]);
+        labels.extend(self.source.map(|source| (SOURCE_LABEL.to_owned(), source)));
         ServiceEntry {
             name: Some(self.service),
+            labels,
             port: vec![PortEntry {
                 name: Some(PORT_NAME.to_owned()),
                 port: Some(HostPort::Fixed(port)),

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use muster_core::data::PROJECT_LABEL;
 use muster_core::id::ServiceName;
 use muster_core::spec::shorthand::defaults::PUBLISH_OFFSET;
 use muster_core::spec::{PortSpec, ServiceSpec};
 
-use super::PROJECT_LABEL;
 use super::databases::PORT_NAME;
 
 /// The chosen ports begin within this range, at a number that depends on the project. Files that are imported without a
@@ -60,6 +60,9 @@ impl<'a> Ports<'a> {
     /// The port of a database's server, and its published port.
     pub fn of_database(&mut self, service: &ServiceName, usual: u16) -> Result<(u16, u16), String> {
         let present = self.present(service, PORT_NAME).and_then(|port| Some((port.port, port.publish?)));
+        // Another project may have taken the ports of a removed database.
+        let present =
+            present.filter(|(port, publish)| !self.taken.contains(port) && !self.taken.contains(publish));
         let mut pairs = (usual..=u16::MAX).map_while(|port| Some((port, port.checked_add(PUBLISH_OFFSET)?)));
         let free = || pairs.find(|(port, publish)| self.is_unused(*port) && self.is_unused(*publish));
         let (port, publish) = present.or_else(free).ok_or("no port is free")?;

@@ -2,7 +2,7 @@
 
 use muster_core::spec::{Mode, ServiceSpec};
 
-use super::Deployment;
+use super::{Deployment, Existing};
 
 const SHOP: &str = "
 services:
@@ -41,7 +41,8 @@ fn convert(project: &str, text: &str, existing: &[ServiceSpec]) -> Result<Deploy
     let path = directory.path().join("compose.yaml");
     std::fs::write(&path, format!("name: {project}\n{text}")).unwrap();
     std::fs::write(directory.path().join("settings.ini"), "a = 1\n").unwrap();
-    crate::compose::deployment(&[path.display().to_string()], &[], existing)
+    let existing = Existing { services: existing.to_vec(), ..Existing::default() };
+    crate::compose::deployment(&[path.display().to_string()], &[], &existing)
         .map_err(|error| error.to_string())
 }
 
@@ -164,7 +165,8 @@ fn a_directory_that_a_container_writes_is_a_volume_whatever_its_readers_its_targ
     std::fs::create_dir(path.parent().unwrap()).unwrap();
     std::fs::write(&path, text).unwrap();
 
-    let all = specs(&crate::compose::deployment(&[path.display().to_string()], &[], &[]).unwrap());
+    let all =
+        specs(&crate::compose::deployment(&[path.display().to_string()], &[], &Existing::default()).unwrap());
     let volumes = Vec::from_iter(all[0].volumes.iter().map(|volume| volume.name.as_str()));
     assert_eq!(volumes, ["absent-uploads", "media", "state"]);
 }

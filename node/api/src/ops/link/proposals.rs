@@ -6,6 +6,7 @@
 
 use muster_core::audit::Actor;
 use muster_core::command::{Command, NewCertificate};
+use muster_core::data::DataCommand;
 use muster_core::id::NodeId;
 use muster_core::repository::RepositoryCommand;
 use muster_core::state::State;
@@ -66,6 +67,10 @@ fn origin(command: &Command) -> Origin {
         Command::Ingress(_) => Origin::Leader,
         Command::Repository(command) => origin_of_repository(command),
         Command::Volume(command) => origin_of_volume(command),
+        Command::Data(DataCommand::NoteDeclaredPaths { node, .. } | DataCommand::Deleted { node, .. }) => {
+            Origin::Node(*node)
+        }
+        Command::Data(DataCommand::Delete(_)) => Origin::Caller,
         // A Raft member also requests certificates on behalf of other nodes.
         Command::IssueCertificate(NewCertificate::Node { .. } | NewCertificate::User { .. })
         | Command::AddNode(_)

@@ -56,7 +56,7 @@ impl View<'_> {
         let (mut services, next) =
             if names.is_empty() { page.fill(self.behind(&page.after), show) } else { page.fill(named, show) };
         self.explain_missing(services.iter_mut().filter_map(|service| service.status.as_mut()).collect());
-        v1::ListServicesReply { services, revision: self.state.revision.0, next }
+        v1::ListServicesReply { services, revision: self.state.revision.0, next, ..Default::default() }
     }
 
     /// All services whose names sort after this one.

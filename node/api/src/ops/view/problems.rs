@@ -78,6 +78,7 @@ impl View<'_> {
             .chain(self.job_problems())
             .chain(self.blocked_stops())
             .chain(self.local_data_problems())
+            .chain(self.state.unused_data_problems().into_iter().map(from_state))
             .chain(backup_advice)
             .chain(self.state.monitoring_advice().map(from_state))
             .take(MAX_LISTED)
@@ -119,6 +120,9 @@ impl View<'_> {
         let services =
             self.state.services.values().filter(|service| service.wanted && self.state.nodes.len() > 1);
         let problems = services.filter_map(|service| {
+            if let Some(binding) = self.state.binding_problem(&service.spec) {
+                return Some(v1::Problem { advisory: true, ..from_state(binding) });
+            }
             let data = LocalData::of(self.state, &service.spec)?;
             Some(v1::Problem {
                 service: service.spec.name.to_string(),

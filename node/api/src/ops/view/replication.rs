@@ -44,7 +44,7 @@ impl<'a> View<'a> {
             {
                 found.retain(|problem| !(problem.advisory && problem.kind == kind::CANNOT_FAIL_OVER));
             }
-            found.extend(problems::unconfirmed_commits(self.state, &service.spec.name, &assessment));
+
             found.extend(slots::problems(&service.spec.name, &assessment));
             found.extend(recovery_point::problems(self.state, &service.spec, &assessment));
             let outages = zones::outages(self.state, &service.spec.name, &assessment);

@@ -79,6 +79,7 @@ impl View<'_> {
             mode: service.spec.mode.as_str().to_owned(),
             pinned: service.spec.pinned,
             pinned_nodes: self.pinned_nodes(name),
+            bound: self.binding(name).unwrap_or_default(),
             wanted: count(wanted),
             running: count(running),
             healthy: count(healthy),
@@ -104,11 +105,10 @@ impl View<'_> {
             replication: self.replication(service),
             ports: endpoints::ports(&service.spec),
             autoscaling: self.live_status.autoscaler.of(self.state, name),
-            job: None,
             generated_for: generated_for.map(ToString::to_string).unwrap_or_default(),
-            release: None,
             waits_for: waits_for.map(ToString::to_string).collect(),
             waits_for_hosts: Some(false),
+            ..Default::default()
         };
         if let Some(job) = &service.job {
             self.consider_job(service, job, &mut status);
@@ -120,10 +120,23 @@ impl View<'_> {
         status
     }
 
-    /// The node of each instance of a pinned service.
+    /// The node of each instance of a pinned or bound service.
     fn pinned_nodes(&self, name: &ServiceName) -> BTreeMap<String, String> {
         let members = self.state.members(name);
-        members.map(|(index, node)| (format!("{name}/{index}"), node.name.to_string())).collect()
+        let mut nodes: BTreeMap<_, _> =
+            members.map(|(index, node)| (format!("{name}/{index}"), node.name.to_string())).collect();
+        for (slot, home) in self.state.homes_of(name) {
+            nodes.extend(home.node().map(|node| (slot.to_string(), self.state.name_of(node))));
+        }
+        nodes
+    }
+
+    /// Why the data of a service keeps it from failing over.
+    fn binding(&self, name: &ServiceName) -> Option<String> {
+        match self.state.homes_of(name).first() {
+            Some((slot, _)) => self.state.describe_binding(slot),
+            None => self.state.describe_local_volumes(name),
+        }
     }
 
     /// A promotable service runs only while it has a primary that can commit.
@@ -150,8 +163,13 @@ impl View<'_> {
         }
     }
 
-    /// Names a pinned instance that waits for an operator, because its host is lost or has left.
+    /// Names a pinned or bound instance that waits for an operator, because its host is lost or has left.
     fn missing_pinned_instance(&self, name: &ServiceName) -> Option<String> {
+        for (slot, home) in self.state.homes_of(name) {
+            if home.node().is_none_or(|node| self.state.session_of(node).is_none()) {
+                return Some(format!("{slot} is down: {}", self.state.describe_binding(&slot)?));
+            }
+        }
         let is_missing = |slot: &SlotId| {
             let own = self.state.node_with_data(slot);
             self.state.has_lost_its_node(slot)

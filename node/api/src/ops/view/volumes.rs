@@ -61,6 +61,11 @@ impl View<'_> {
             volumes: set.volumes.iter().map(|volume| self.volume(service, set, volume)).collect(),
             copies,
             port: set.port().into(),
+            directory: set
+                .single_copy()
+                .filter(|_| set.is_local)
+                .map(|copy| self.state.local_copy_directory(service, copy.id))
+                .unwrap_or_default(),
             moving: set.moving.map(|moving| v1::VolumeMoveStatus {
                 from: self.state.name_of(moving.from),
                 to: self.state.name_of(moving.to),

@@ -50,7 +50,20 @@ impl ReplicaSet {
                 silent.push(format!("{} {}", context.name(id), self.silence(context, id)));
             }
         }
-        Some(if silent.is_empty() { cause } else { format!("{cause}. Missing: {}", silent.join("; ")) })
+        let is_empty = |id: &MemberId| {
+            self.live_data(context, *id) == Some(Data::Empty)
+                || context.hosts.get(id).is_none_or(|host| host.is_removed)
+        };
+        let remedy = if self.members.keys().all(is_empty) {
+            ". No instance has data; restore a backup, or to start empty, remove the service and run 'musterctl service delete-data'"
+        } else {
+            ""
+        };
+        Some(if silent.is_empty() {
+            cause
+        } else {
+            format!("{cause}. Missing: {}{remedy}", silent.join("; "))
+        })
     }
 
     fn bootstrap_obstacle(&self, context: &Context) -> String {

@@ -48,7 +48,9 @@ impl From<&ServiceSpec> for ServiceEntry {
             count: if grows { None } else { count },
             pinned: spec.pinned,
             min_ready: spec.min_ready,
-            confirmed_by: replication.and_then(|replication| replication.confirmations.number()),
+            confirmed_by: replication
+                .filter(|_| !spec.has_ambiguous_zero())
+                .and_then(|replication| replication.confirmations.number()),
             when_alone: replication.and_then(|r| unless(r.when_alone, &WhenAlone::default())).map(Choice),
             max_lag: replication.and_then(|r| unless(r.max_lag, &DEFAULT_MAX_LAG)).map(Size),
             priority: unless(spec.priority, &base.priority),

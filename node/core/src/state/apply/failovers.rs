@@ -83,8 +83,9 @@ impl State {
         let Some(service) = self.services.get(&slot.service) else { return };
         let Some(name) = self.node_name(from) else { return };
 
-        let never_fails_over =
-            matches!(service.spec.mode, Mode::Everywhere | Mode::Job) || service.spec.pinned;
+        let never_fails_over = matches!(service.spec.mode, Mode::Everywhere | Mode::Job)
+            || service.spec.pinned
+            || self.home_of(slot).is_some();
         let runs_elsewhere = |placement: &Placement| placement.node != from && placement.is_running();
         let is_served = self.slots.get(slot).is_some_and(|slot| slot.placements.iter().any(runs_elsewhere));
         if never_fails_over || is_served || self.failovers.open.contains_key(slot) {
@@ -296,6 +297,7 @@ impl State {
 
     fn drill_instance(&mut self, slot: &SlotId, to: NodeId, events: &mut Vec<Event>) -> Applied {
         let is_bound = self.is_pinned(&slot.service)
+            || self.home_of(slot).is_some()
             || matches!(
                 self.existing_service(&slot.service)?.spec.mode,
                 Mode::Everywhere | Mode::Promotable(_) | Mode::Job

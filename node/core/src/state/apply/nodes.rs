@@ -127,6 +127,9 @@ impl State {
         self.nodes.remove(&id);
         self.forget_holder_of_secret_keys(id);
         events.push(event);
+        for name in self.replica_sets.clone().keys() {
+            self.lower_derived_count(name, events);
+        }
         Ok(Effect::TOPOLOGY)
     }
 
@@ -272,6 +275,12 @@ impl State {
         // Clean up the state left by older feature levels.
         self.finish_removals(events);
         self.resolve_earlier_failures();
+        if to >= features::LEVEL_20_DATA_RECORDS {
+            for name in self.services.clone().keys() {
+                self.confirm_commits_by_default(name, events);
+                self.bind_placed_instances(name, events);
+            }
+        }
         let message = format!(
             "all agents support feature level {to}, which is now active: older agents can no longer join"
         );

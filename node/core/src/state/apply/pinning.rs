@@ -83,8 +83,9 @@ impl State {
         });
     }
 
-    /// Notes that the host of a node is gone with its data. Its pinned instances wait for an operator's move.
+    /// Notes that the host of a node is gone with its data. Its pinned and bound instances wait for an operator's move.
     pub(super) fn unpin_from(&mut self, node: NodeId) {
+        self.forget_data_on(node);
         let pinned = self.services.iter().filter(|(_, service)| service.spec.pinned);
         for name in pinned.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.edit_pinning(&name, |pinning| {

@@ -227,7 +227,7 @@ impl State {
             Mode::Replicated { count } => {
                 // The extra instance of an update uses the first slot after the regular ones.
                 let count = u64::from(count);
-                if slot.index > count || (slot.index == count && !self.allows_extra_instance(spec)) {
+                if slot.index > count || (slot.index == count && !self.may_add_extra_instance(spec)) {
                     return Err("the slot exceeds the service's instance count".into());
                 }
                 if spec.pinned {
@@ -319,6 +319,9 @@ impl State {
         self.begin_attempt(slot, target.node);
         self.pin_member(slot, target.node);
         self.pin_instance(slot, target.node, events);
+        if !is_extra {
+            self.bind_instance(slot, target.node, events);
+        }
         self.record_placement(slot, target.node);
         // This may have been the last instance that the rollout could restart.
         self.evaluate_needs_of(&slot.service, events);
@@ -392,7 +395,7 @@ impl State {
         if self.is_exclusive(&slot.service) {
             return Err("an exclusive slot has at most one placement".into());
         }
-        self.held(slot, generation)?;
+        let kept_node = self.held(slot, generation)?.node;
 
         // Checked for all replacements at once, so that a refused step changes nothing.
         let stops = |id: &SlotId, placement: &Placement| id == slot && placement.generation != generation;
@@ -409,6 +412,8 @@ impl State {
         for other in others {
             self.revoke(slot, other, None, reason, events)?;
         }
+
+        self.bind_instance(slot, kept_node, events);
 
         // The last placement of a slot is its current one.
         if let Some(entry) = self.slots.get_mut(slot) {

@@ -38,7 +38,8 @@ impl State {
 
         for spec in &promotable {
             // Data is adopted only before the first promotion, after which its node may leave the cluster.
-            let is_initialized = self.replica_sets.get(&spec.name).is_some_and(|set| set.is_initialized());
+            let is_initialized = self.replica_sets.get(&spec.name).is_some_and(|set| set.is_initialized())
+                || self.remembered_set(spec).is_some();
             if !is_initialized
                 && let Some(node) = spec.adopted_node()
                 && self.node_named(node.as_str()).is_none()
@@ -115,10 +116,14 @@ impl State {
     /// Creates or removes the set of a service whose spec is about to change.
     pub(super) fn declare_replica_set(&mut self, spec: &ServiceSpec) {
         if !spec.mode.is_promotable() {
+            if self.replica_sets.contains_key(&spec.name) {
+                self.remember_data(&spec.name, &mut Vec::new());
+            }
             self.replica_sets.remove(&spec.name);
         } else if !self.replica_sets.contains_key(&spec.name) {
             let id = format!("{}-{}-{}", spec.name, self.revision, self.now.0);
-            self.replica_sets.insert(spec.name.clone(), Arc::new(ReplicaSet::new(id, self.now)));
+            let set = self.remembered_set(spec).unwrap_or_else(|| Arc::new(ReplicaSet::new(id, self.now)));
+            self.replica_sets.insert(spec.name.clone(), set);
         }
     }
 
@@ -225,7 +230,13 @@ impl State {
             }
             PromotionCommand::Promote { node, accept_loss } => {
                 let member = member_on(node)?;
-                set.request_promotion(context, member, accept_loss)
+                let change = set.request_promotion(context, member, accept_loss)?;
+                if matches!(change, Some(Change::Promoted { may_lose_writes: true, .. }))
+                    && self.has_features(features::LEVEL_20_DATA_RECORDS)
+                {
+                    set.accepted_loss = set.timeline;
+                }
+                Ok(change)
             }
             PromotionCommand::Reinit { node } => {
                 let member = member_on(node)?;
@@ -309,7 +320,7 @@ impl State {
         }
     }
 
-    fn advance_replica_set(&mut self, name: &ServiceName, events: &mut Vec<Event>) -> Applied {
+    pub(super) fn advance_replica_set(&mut self, name: &ServiceName, events: &mut Vec<Event>) -> Applied {
         self.edit_replica_set(name, events, |_, _, _, _| Ok(None))
     }
 

@@ -90,6 +90,7 @@ impl State {
             set.distrust(self.now);
             self.replica_sets.insert(name, Arc::new(set));
         }
+        self.distrust_data_records();
         self.distrust_volumes(is_copy);
         self.distrust_data_backups(is_copy);
 
@@ -266,6 +267,7 @@ impl State {
             self.edit_pinning(name, |pinning| *pinning = Pinning::default());
         }
 
+        self.forget_all_homes();
         for id in nodes.keys().filter(|id| **id != me) {
             self.remove_node(*id, true, &mut Vec::new())?;
         }

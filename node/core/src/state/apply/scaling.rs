@@ -80,6 +80,40 @@ impl State {
         true
     }
 
+    /// Lowers a derived count after an operator has removed a node with a copy, if no other node could replace it.
+    pub(super) fn lower_derived_count(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
+        let Some(to) = self.count_after_removal(name) else { return };
+        let Ok(service) = self.existing_service_mut(name) else { return };
+        let Mode::Promotable(replication) = service.spec.mode else { return };
+        Arc::make_mut(&mut service.spec).set_count(to);
+
+        let from = replication.count;
+        let reason = "a host was removed";
+        let message = format!("service {name} was scaled automatically from {from} to {to}: {reason}");
+        let event = self.service_event(EventKind::ServiceScaled, name, message);
+        events.push(event.with("from", from).with("to", to).with("reason", reason));
+    }
+
+    /// Gives a `confirmed_by = 0` that nobody has chosen the default, in the current spec and in those of a rollback.
+    pub(super) fn confirm_commits_by_default(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
+        let Some(service) = self.services.get(name) else { return };
+        let was_ambiguous = service.spec.has_ambiguous_zero();
+        if !was_ambiguous && !service.former.iter().any(|former| former.spec.has_ambiguous_zero()) {
+            return;
+        }
+        let Ok(service) = self.existing_service_mut(name) else { return };
+        let former = service.former.iter_mut().map(|former| &mut former.spec);
+        for spec in former.chain([&mut service.spec]) {
+            Arc::make_mut(spec).resolve_ambiguous_zero();
+        }
+        if was_ambiguous {
+            let message = format!(
+                "service {name}: commits now wait for a standby; to turn that off, apply confirmed_by = 0"
+            );
+            events.push(self.service_event(EventKind::ReplicationChanged, name, message));
+        }
+    }
+
     /// Pauses or resumes autoscaling, if the service has it. Returns whether that changed anything.
     pub(super) fn pause_scaling(&mut self, name: &ServiceName, pause: bool, events: &mut Vec<Event>) -> bool {
         if self.services.get(name).is_none_or(|s| s.spec.scale.is_none() || s.is_scaling_paused == pause) {

@@ -129,8 +129,10 @@ impl State {
 
     /// Makes `spec` the current spec of its service, and starts a rollout if the change requires one. For `runs_since`, see
     /// [`Self::runs_since`].
+    #[expect(clippy::too_many_lines, reason = "each part of the state follows the spec in turn")]
     pub(super) fn declare(&mut self, spec: ServiceSpec, runs_since: Option<Revision>) {
         let spec = ServiceSpec { mode: self.with_present_count(&spec).mode, ..spec };
+        let previous = self.last_spec(&spec.name).cloned();
         self.keep_certificates_of_service(&spec.name, Some(&spec));
         self.declare_replica_set(&spec);
         self.declare_volumes(&spec);
@@ -166,7 +168,9 @@ impl State {
                 created: now,
             };
             self.services.insert(name.clone(), Arc::new(service));
-            return self.follow_job_spec(&name, None);
+            self.follow_job_spec(&name, None);
+            self.lower_derived_count(&name, &mut Vec::new());
+            return self.follow_data_spec(&name, previous.as_deref());
         };
         let rollout = service.spec.needs_rollout(&spec);
         let before = Arc::clone(&service.spec);
@@ -202,6 +206,7 @@ impl State {
             // The failures belong to the previous spec, so the new one may be tried on every node.
             self.forget_failures(&name);
         }
+        self.follow_data_spec(&name, previous.as_deref());
     }
 
     /// Enforces the limit on retained previous specs. Specs that were rolled back are dropped first. Specs that still run are
@@ -245,6 +250,7 @@ impl State {
     pub(super) fn finish_removal(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
         let removing = self.services.get(name).is_some_and(|s| s.removing);
         if removing && self.slots_of(name).next().is_none() {
+            self.remember_data(name, events);
             self.keep_certificates_of_service(name, None);
             self.services.remove(name);
             self.replica_sets.remove(name);
@@ -323,6 +329,7 @@ impl State {
             progress.failed = None;
             self.existing_service_mut(name)?.progress = progress;
         }
+        self.forget_failed_conversion(name);
         self.forget_failures(name);
         events.push(self.service_event(
             EventKind::ServiceRestarted,

@@ -1,5 +1,6 @@
 //! Applies the commands about volumes, and keeps their records in line with the service specs and the nodes.
 
+mod conversion;
 mod growth;
 mod operator;
 mod restores;
@@ -14,7 +15,7 @@ use crate::id::{Generation, NodeId, ServiceName, VolumeName};
 use crate::problem::MAX_MESSAGE_BYTES;
 use crate::refusal::Refusal;
 use crate::spec::volume::{MAX_VOLUME_BYTES, VolumeId};
-use crate::state::State;
+use crate::state::{State, features};
 use crate::volume::choice::Choice;
 use crate::volume::report::{CopyReport, Pool};
 use crate::volume::rules::Sound;
@@ -58,6 +59,7 @@ fn affects_placement(old: &CopyReport, new: &CopyReport) -> bool {
         || old.seen.was_abandoned != new.seen.was_abandoned
         || old.seen.is_rolled_back != new.seen.is_rolled_back
         || old.error != new.error
+        || new.volumes.iter().any(|volume| volume.content_bytes.is_some())
 }
 
 impl State {
@@ -127,6 +129,9 @@ impl State {
         }
 
         let mut pool = Pool::clone(pool);
+        if !self.has_features(features::LEVEL_20_DATA_RECORDS) {
+            pool = pool.at_level_19();
+        }
         let known = self.volumes.pools.get(&node);
         // A host that cannot inspect its pool for a moment must not make its peers disconnect.
         pool.endpoint = pool.endpoint.or(known.and_then(|known| known.endpoint));
@@ -347,6 +352,7 @@ impl State {
             self.advance_volume_set(service, &set, events);
         }
         self.grow_volume_sets(events);
+        self.convert_volume_sets(events);
 
         // Hosts report their pools only while volumes are used, so these reports would become outdated.
         if !self.volumes.is_used() && !self.volumes.pools.is_empty() {
@@ -368,8 +374,9 @@ impl State {
             return;
         }
 
-        // V9, V13: replaced copies are deleted once both copies are current, unless differences are kept.
-        if set.current_count() == 2 && !set.retired.is_empty() && set.kept.is_none() {
+        // V9, V13, V18: replaced copies are deleted once both copies are current, unless differences are kept or they are imported.
+        let is_imported = self.import_node(&service).is_some() && set.is_converting();
+        if set.current_count() == 2 && !set.retired.is_empty() && set.kept.is_none() && !is_imported {
             for copy in &set.retired {
                 self.discard(&service, *copy);
             }
@@ -415,11 +422,20 @@ impl State {
         }
 
         let Some(nodes) = Choice::new(self, service, set).first_hosts() else { return };
-        let set = self.with_new_history(VolumeSet { copies: self.new_copies(&nodes), ..set.clone() });
-        self.volumes.sets.insert(service.clone(), Arc::new(set));
+        self.volumes.sets.insert(service.clone(), Arc::new(self.with_first_copies(set.clone(), &nodes)));
 
         let message = format!("the volumes of {service} are being created on {}", self.hosts_text(&nodes));
         events.push(self.service_event(EventKind::VolumeChanged, service, message));
+    }
+
+    /// Gives a set its first copies, which begin a new history.
+    fn with_first_copies(&self, set: VolumeSet, nodes: &[NodeId]) -> VolumeSet {
+        VolumeSet {
+            copies: self.new_copies(nodes),
+            is_local: nodes.iter().any(|node| self.lacks_drbd(*node)),
+            history: self.has_features(features::LEVEL_17_REPOSITORY).then_some(self.revision),
+            ..set
+        }
     }
 
     fn new_copies(&self, nodes: &[NodeId]) -> Vec<VolumeCopy> {
@@ -441,7 +457,9 @@ impl State {
         };
 
         let name = self.name_of(node);
-        let why = if set.single_copy().is_some() {
+        let why = if set.is_local {
+            format!("{name} has the only copy; {}", self.replication_remedy(service))
+        } else if set.single_copy().is_some() {
             format!("{name} has the only copy; add a host that can store a second one")
         } else {
             format!(

@@ -188,6 +188,9 @@ fn plan_instance(state: &State, slot: &SlotId, now: Timestamp) -> Result<DrillPl
     if service.spec.pinned {
         return Err(format!("service {} is pinned and does not fail over", slot.service));
     }
+    if let Some(why) = state.describe_binding(slot) {
+        return Err(format!("{slot} does not fail over: {why}"));
+    }
     require_no_run(state, slot)?;
     require_healthy(slot, placement)?;
     if let Some(why) = state.min_ready_obstacle(slot, placement.generation, now) {

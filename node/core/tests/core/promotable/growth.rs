@@ -79,7 +79,7 @@ fn count_after_probing(world: &mut World) -> u32 {
 }
 
 #[test]
-fn an_omitted_count_follows_joins_up_to_three_and_never_falls() {
+fn an_omitted_count_follows_joins_up_to_three_and_outlasts_a_lost_host() {
     let mut world = on_one_host(growing());
     let second = join(&mut world);
     assert_eq!(world.state.due_count(&name("db"), world.now), None);
@@ -136,7 +136,8 @@ fn an_export_has_only_a_stored_value() {
         (1, Confirmations::Unset, None),
         (3, Confirmations::Unset, None),
         (3, Confirmations::Stated(1), Some(1)),
-        (3, Confirmations::AmbiguousZero, Some(0)),
+        (3, Confirmations::Stated(0), Some(0)),
+        (3, Confirmations::AmbiguousZero, None),
     ] {
         assert_eq!(ServiceEntry::from(&with(count, confirmations)).confirmed_by, printed);
     }
@@ -156,11 +157,39 @@ fn below_the_feature_level_only_the_number_is_kept() {
 #[test]
 fn after_an_upgrade_a_file_settles_an_ambiguous_zero_and_changes_nothing_else() {
     for confirmations in [Confirmations::Stated(0), Confirmations::Unset] {
-        let mut world = running(with(3, Confirmations::AmbiguousZero), HIGHEST);
+        let mut world = running(with(3, Confirmations::AmbiguousZero), LEVEL_19_DERIVED_DEFAULTS);
         assert!(world.put(with(3, confirmations)).reply.unwrap().changed);
         assert_eq!((settle(&mut world), stored(&world)), ((vec![], vec![]), confirmations));
     }
 
     let mut world = running(database(3), HIGHEST);
     assert!(!world.put(with(3, Confirmations::Stated(1))).reply.unwrap().changed);
+}
+
+#[test]
+fn the_upgrade_makes_commits_wait_unless_zero_was_stated() {
+    for (confirmations, confirmed_by) in [(Confirmations::AmbiguousZero, 1), (Confirmations::Stated(0), 0)] {
+        let mut world = running(with(3, confirmations), LEVEL_19_DERIVED_DEFAULTS);
+        assert_eq!(set(&world).quorum.confirmed_by, 0);
+
+        world.upgrade();
+        assert_eq!(settle(&mut world), (vec![], vec![]), "no instance is stopped");
+        assert_eq!(set(&world).quorum.confirmed_by, confirmed_by);
+    }
+}
+
+#[test]
+fn only_a_derived_count_falls_when_an_operator_removes_a_host() {
+    for (spec, count, confirmed_by) in [(growing(), 1, 0), (database(2), 2, 1)] {
+        let mut world = on_one_host(spec);
+        let second = join(&mut world);
+        count_after_probing(&mut world);
+        settle(&mut world);
+        world.close(world.state.nodes[&second].session.unwrap());
+        assert_eq!((count_after_probing(&mut world), set(&world).quorum.confirmed_by), (2, 1));
+
+        world.remove_node(second);
+        settle(&mut world);
+        assert_eq!((count_after_probing(&mut world), set(&world).quorum.confirmed_by), (count, confirmed_by));
+    }
 }

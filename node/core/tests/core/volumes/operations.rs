@@ -48,13 +48,17 @@ fn a_volume_grows_online_once_both_hosts_have_the_space_and_never_shrinks() {
 }
 
 #[test]
-fn the_names_and_types_of_existing_volumes_cannot_change() {
+fn the_type_of_a_volume_cannot_change_and_its_name_only_with_a_confirmation() {
     let (mut world, mut other) = (running(), git(GIB));
     other.volumes[0].file_system = FileSystem::Xfs;
     assert_refused(world.put(other.clone()), "has the type ext4, which cannot be changed");
     other.volumes[0].name = VolumeName::new("logs").unwrap();
     other.tasks[0].mounts = vec![mount(Device::Volume(other.volumes[0].name.clone()))];
-    assert_refused(world.put(other), "volume logs would be empty, and the file lacks volume data");
+    let found = world.state.data_replacements(&[other]);
+    assert!(
+        found[0].to_string().contains("git/data at /srv/git, and would get the volume git/logs"),
+        "{found:?}"
+    );
 }
 
 #[test]

@@ -36,8 +36,13 @@ pub fn mount(device: Device) -> Mount {
 }
 
 pub fn git(size: u64) -> ServiceSpec {
-    let volume =
-        VolumeSpec { name: data(), size, file_system: FileSystem::Ext4, when_alone: WhenAlone::GoOn };
+    let volume = VolumeSpec {
+        name: data(),
+        size,
+        file_system: FileSystem::Ext4,
+        when_alone: WhenAlone::GoOn,
+        source: None,
+    };
     let mut git = spec("git", Mode::Exclusive).with_volumes(vec![volume]);
     git.tasks[0].mounts = vec![mount(Device::Volume(data()))];
     git
@@ -158,6 +163,7 @@ impl World {
                 usage: None,
                 snapshot: None,
                 kept: None,
+                content_bytes: None,
             }],
             ..CopyReport::default()
         }

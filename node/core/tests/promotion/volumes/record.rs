@@ -73,6 +73,7 @@ impl<R: Rules> Records<R> {
             is_formatted: false,
             snapshot: None,
             pending_since: None,
+            source: None,
         };
         let copies =
             (0..count).map(|host| VolumeCopy::new(CopyId { node: node(host), number: number(host) }, NOW));

@@ -119,6 +119,8 @@ mod tests {
             endpoint: own.0.endpoint,
             pending: Vec::new(),
             directive: Directive { peer, ..Directive::default() },
+            is_local: false,
+            is_measured: false,
         };
         own.0.secret(&resource).unwrap()
     }

@@ -90,7 +90,7 @@ pub(super) async fn keep(
 
 /// The attached copy, if its mark may be raised. A higher mark would hide that a disk was rolled back.
 fn markable_copy<'a>(view: &'a View, service: &ServiceName) -> Option<(&'a Found, &'a Resource)> {
-    let found = view.attached(service)?;
+    let found = view.attached(service).filter(|found| !found.record.is_local)?;
     let has_disk = !matches!(found.seen.disk, Disk::Diskless | Disk::Unknown);
     if !view.state.has_features(features::LEVEL_15_VOLUME_CHECKS) || found.seen.is_rolled_back || !has_disk {
         return None;

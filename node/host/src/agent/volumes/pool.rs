@@ -144,6 +144,14 @@ async fn request(host: &Host, state: &State, endpoint: Endpoint) -> (Provision, 
         retired.extend(set.all_copies().filter_map(|copy| own_name(service, copy)));
     }
 
+    // The agents of `muster dev` share one pool, in which the local copies of the others are not unknown.
+    for (service, set) in
+        state.volumes.sets.iter().chain(&state.volumes.parked).filter(|(_, set)| set.is_local)
+    {
+        let others = set.all_copies().filter(|copy| copy.node != host.settings.node);
+        retired.extend(others.map(|copy| view::copy_name(state, service, copy.number)));
+    }
+
     let mut discarded: Vec<CopyName> =
         state.volumes.discarded.iter().filter_map(|(service, copy)| own_name(service, copy)).collect();
     let mut is_complete = true;
@@ -151,7 +159,9 @@ async fn request(host: &Host, state: &State, endpoint: Endpoint) -> (Provision, 
         let records = blocking::run(Record::all).await.ok().and_then(Result::ok);
         // If the records cannot be read, every copy counts as attached.
         let is_attached = |name: &mut CopyName| {
-            records.as_ref().is_none_or(|records| records.iter().any(|record| record.name == *name))
+            records.as_ref().is_none_or(|records| {
+                records.iter().any(|record| record.name == *name && !record.is_of_other_agent(&host.run_dir))
+            })
         };
         let attached: Vec<CopyName> = discarded.extract_if(.., is_attached).collect();
         is_complete = attached.is_empty();
@@ -189,6 +199,9 @@ async fn provision(host: &Host, request: &Provision, endpoint: Endpoint) -> Arc<
 
     if !host.state().has_features(features::LEVEL_15_VOLUME_CHECKS) {
         result.pool = result.pool.at_level_14();
+    }
+    if !host.state().has_features(features::LEVEL_20_DATA_RECORDS) {
+        result.pool = result.pool.at_level_19();
     }
     fit_for_state(&mut result.pool);
     result.pool.endpoint = Some(endpoint);

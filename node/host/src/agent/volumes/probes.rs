@@ -204,7 +204,12 @@ async fn follow_writes(
             let writes: Vec<WriteProbe> = found.writes.values().copied().collect();
             let is_hung = stopwatch.has_hung_write(&writes, is_excused, view.time);
             let mounted = mounted_outcome(&writes, is_hung);
-            let pool = pool_outcome(&outcome.borrow(), view.time);
+            // A local copy has no mark.
+            let pool = if found.record.is_local {
+                mounted.clone()
+            } else {
+                pool_outcome(&outcome.borrow(), view.time)
+            };
             write.set(write_outcome(mounted, pool, found.seen.holder.is_some()));
         } else {
             write.set(None);

@@ -191,6 +191,7 @@ mod tests {
                 usage,
                 snapshot: None,
                 kept: None,
+                content_bytes: None,
             }];
             CopyReport { epoch, volumes, ..CopyReport::default() }
         };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use muster_base::{blocking, clock};
@@ -74,7 +75,12 @@ impl Found {
 }
 
 impl View {
-    pub async fn take(state: Arc<State>, settings: &Settings, endpoint: Endpoint) -> io::Result<Self> {
+    pub async fn take(
+        state: Arc<State>,
+        settings: &Settings,
+        run_dir: PathBuf,
+        endpoint: Endpoint,
+    ) -> io::Result<Self> {
         let time = clock::monotonic();
         let wanted = resources(&state, settings, endpoint);
 
@@ -83,7 +89,7 @@ impl View {
             let kernel = Kernel::read()?;
 
             let mut found = BTreeMap::new();
-            for record in records {
+            for record in records.into_iter().filter(|record| !record.is_of_other_agent(&run_dir)) {
                 let service = record.name.service.clone();
                 let observed = Found::observe(record, wanted.get(&service), &kernel)?;
                 found.insert(service, observed);
@@ -96,7 +102,7 @@ impl View {
 
     /// The services that need attention, some of them twice. Resources of other clusters are left alone.
     pub fn services(&self) -> impl Iterator<Item = &ServiceName> {
-        let cluster = cluster_prefix(&self.state);
+        let cluster = self.state.short_cluster_id();
         let own = self.found.iter().filter(move |(_, found)| found.record.name.cluster == cluster);
         self.wanted.keys().chain(own.map(|(service, _)| service))
     }
@@ -108,12 +114,8 @@ impl View {
     }
 }
 
-fn cluster_prefix(state: &State) -> String {
-    state.cluster.as_ref().map(|cluster| format!("{:.8}", cluster.id.to_string())).unwrap_or_default()
-}
-
 pub(super) fn copy_name(state: &State, service: &ServiceName, number: Revision) -> CopyName {
-    CopyName { cluster: cluster_prefix(state), service: service.clone(), number }
+    CopyName { cluster: state.short_cluster_id(), service: service.clone(), number }
 }
 
 /// The copies that the state has on this host.
@@ -166,6 +168,8 @@ pub(super) fn resource(
         port: set.port(),
         kept: set.kept_of(copy).map(|kept| kept.request),
         mark: copy.mark,
+        is_local: set.is_local,
+        is_measured: state.is_conversion_due(service, set),
         endpoint,
         directive,
     })

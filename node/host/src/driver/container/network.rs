@@ -10,8 +10,8 @@ use muster_runners::container::HOST_NAME;
 use muster_runners::container::order::{Group, Holder, Member, Network};
 use serde_json::{Map, Value, json};
 
-use super::name_of;
 use crate::driver::StartOrder;
+use muster_core::spec::local_data::container_name;
 
 const LOCALHOST: &str = "127.0.0.1";
 const DNS_PORT: u16 = 53;
@@ -71,9 +71,10 @@ pub(super) fn description(
     let (mut all, network) = match mode {
         NetworkMode::Alone => (namespace(&[container], Vec::new(), addresses), container.network.clone()),
         NetworkMode::Host => (shared_namespace(&order.service, addresses), None),
-        NetworkMode::Guest(of) => {
-            (namespace(&[], Vec::new(), &[]), Some(format!("container:{}", name_of(&order.id.slot, of))))
-        }
+        NetworkMode::Guest(of) => (
+            namespace(&[], Vec::new(), &[]),
+            Some(format!("container:{}", container_name(&order.id.slot, of))),
+        ),
         NetworkMode::Held => (namespace(&[], Vec::new(), &[]), None),
     };
     if let Some(network) = network {

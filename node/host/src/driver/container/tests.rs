@@ -1,5 +1,6 @@
 //! Tests of the `container` driver.
 
+use muster_core::id::{SlotId, TaskName};
 use std::sync::Arc;
 
 use muster_core::id::{Generation, NodeName, SecretName, ServiceName, SessionId};

@@ -14,7 +14,7 @@ use muster_core::promotion::Data;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Anchor, DataDir, INCOMING, is_empty, read_anchor, remove, rename_durably, state_dir, sync_directory,
+    Anchor, DataDir, INCOMING, OLD, is_empty, read_anchor, remove, rename_durably, state_dir, sync_directory,
     write_durably,
 };
 use crate::replica::backend::Error;
@@ -176,7 +176,7 @@ impl DataDir {
     pub async fn make_room(&self) -> Result<(), Error> {
         let is_own =
             matches!(self.data, Data::Present | Data::Partial) && self.record.anchor == self.read_anchor();
-        let adds_directory = is_own && !self.is_disposable;
+        let adds_directory = is_own && !self.is_disposable && self.aside_kind == OLD;
         self.prune(usize::from(adds_directory)).await
     }
 
@@ -206,7 +206,7 @@ impl DataDir {
         } else if !is_empty(&self.path).map_err(Error::io("read", &self.path))? {
             // Files that have appeared since the directory was found empty are not this service's.
             let is_own = matches!(self.data, Data::Present | Data::Partial) && is_known;
-            let old = self.old_name(if is_own { "old" } else { "foreign" })?;
+            let old = self.old_name(if is_own { self.aside_kind } else { "foreign" })?;
 
             self.write_journal(&Journal::SettingAside(old.clone()))?;
             rename_durably(&self.path, &old).map_err(Error::io("rename", &self.path))?;
@@ -229,7 +229,7 @@ impl DataDir {
             return Ok(());
         }
 
-        self.prune(1).await?;
+        self.prune(usize::from(self.aside_kind == OLD)).await?;
         let incoming = self.incoming().await?;
         if let Err(error) = self.copy_all(&incoming).await {
             self.discard_incoming().await;
@@ -239,7 +239,7 @@ impl DataDir {
             )));
         }
 
-        let old = self.old_name("old")?;
+        let old = self.old_name(self.aside_kind)?;
         self.write_journal(&Journal::Keeping(old.clone()))?;
         // The links of the copy still point to the originals.
         for link in self.external.links(&incoming, Path::to_owned)? {

@@ -37,6 +37,7 @@ pub(super) fn provide(
             usage: None,
             snapshot,
             kept,
+            content_bytes: None,
         })
     };
     let mut volumes: Vec<_> = resource.volumes.iter().zip(snapshots).filter_map(report).collect();

@@ -77,6 +77,8 @@ impl Host {
             directive: Directive::default(),
             mark: 0,
             kept: None,
+            is_local: false,
+            is_measured: false,
         };
         Provision {
             pool,

@@ -44,6 +44,7 @@ fn report() -> CopyReport {
             usage: Some(Usage { used_bytes: 20, free_bytes: 10 }),
             snapshot: Some(SnapshotReport { request: Revision(6), result: Ok("/a".to_owned()) }),
             kept: None,
+            content_bytes: None,
         }],
         ..CopyReport::default()
     }
@@ -52,7 +53,7 @@ fn report() -> CopyReport {
 fn service() -> Command {
     let mut service = spec();
     let (file_system, when_alone) = (FileSystem::Xfs, WhenAlone::Wait);
-    service.volumes = vec![VolumeSpec { name: data(), size: 1 << 30, file_system, when_alone }];
+    service.volumes = vec![VolumeSpec { name: data(), size: 1 << 30, file_system, when_alone, source: None }];
     let mount = |device| {
         let (kind, options) = (String::new(), String::new());
         Mount { device, path: "/a".to_owned(), kind, options, is_local: false }

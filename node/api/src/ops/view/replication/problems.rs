@@ -1,11 +1,9 @@
 //! Derives the problems of a promotable service from its replication status.
 
-use muster_core::id::ServiceName;
 use muster_core::problem::kind;
 use muster_core::problem::replication::Assessment;
 use muster_core::promotion::Restriction;
-use muster_core::spec::Confirmations;
-use muster_core::state::{State, features};
+
 use muster_proto::v1;
 use muster_view::state::{HasState, ReplicationState};
 
@@ -18,23 +16,6 @@ pub(in crate::ops::view) fn problems(
     let mut found = of_service(name, replication, assessment);
     found.extend(replication.instances.iter().flat_map(|replica| of_replica(name, replica)));
     found
-}
-
-/// The problem of a service whose `confirmed_by = 0` may not be a choice. Below the feature level, no file could state it.
-pub(in crate::ops::view) fn unconfirmed_commits(
-    state: &State,
-    name: &ServiceName,
-    assessment: &Assessment<'_>,
-) -> Option<v1::Problem> {
-    let is_ambiguous = assessment.context.policy.confirmations == Confirmations::AmbiguousZero;
-    if !is_ambiguous || !state.has_features(features::LEVEL_19_DERIVED_DEFAULTS) {
-        return None;
-    }
-    let message = format!(
-        "a failover of service {name} can lose acknowledged commits, because an earlier version has stored confirmed_by = 0; \
-         apply its file without that key to make commits wait for a standby, or with it to accept the risk"
-    );
-    Some(problem(kind::COMMITS_UNCONFIRMED, name.as_str(), message))
 }
 
 /// Names each standby that a drain or maintenance keeps stopped. Each part ends with a semicolon and a space.

@@ -48,7 +48,8 @@ impl State {
 
         for (name, service) in &self.services.clone() {
             let spec = &service.spec;
-            if !spec.has_data() || service.removing {
+            let has_local_data = !self.homes_of(name).is_empty();
+            if !(spec.has_data() || has_local_data) || service.removing {
                 continue;
             }
             let _is_not_being_removed = self.set_wanted(name, false, &mut Vec::new());
@@ -70,12 +71,13 @@ impl State {
                 is_copy,
                 lacks_data: true,
                 // No backup has the data on the hosts, so such a service would start with only a part of its data.
-                starts_service: was_wanted && !is_copy && !spec.has_data_on_hosts(),
+                starts_service: was_wanted && !is_copy && !spec.has_data_on_hosts() && !has_local_data,
                 message: "waiting for a host".to_owned(),
                 ..self.new_restore(name, restore_source)
             };
             self.data_backups.restores.insert(name.clone(), Arc::new(restore));
         }
+        self.forget_all_homes();
     }
 
     /// Forgets the copies of a service's data that the old hosts had.

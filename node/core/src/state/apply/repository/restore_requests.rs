@@ -138,6 +138,12 @@ impl State {
         spec: &Arc<ServiceSpec>,
         events: &mut Vec<Event>,
     ) -> Result<(), Refusal> {
+        if self.data.unused(name).is_some() && !self.services.contains_key(name) {
+            let why = format!(
+                "the data of a removed service has this name; choose another one, or run 'musterctl service delete-data {name}'"
+            );
+            return Err(refusal(name, why));
+        }
         if spec.name != *name || self.services.contains_key(name) || self.volumes.sets.contains_key(name) {
             let why = "a service or volumes of that name exist; choose another name for the copy";
             return Err(refusal(name, why));

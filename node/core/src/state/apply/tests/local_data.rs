@@ -36,8 +36,9 @@ fn only_writable_data_of_the_host_is_local() {
 }
 
 #[test]
-fn a_service_is_pinned_only_if_no_other_node_could_ever_take_it() {
+fn before_instances_are_bound_a_service_is_pinned_only_if_no_other_node_could_ever_take_it() {
     let mut cluster = Cluster::new(3);
+    cluster.state.features = crate::state::features::LEVEL_20_DATA_RECORDS - 1;
     cluster.lose(cluster.nodes[2]);
     for (require, pinned_to) in [("node == n2", Some("n2")), ("node != n1", None)] {
         let spec =

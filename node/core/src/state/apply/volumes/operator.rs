@@ -99,6 +99,9 @@ impl State {
         let old = self.name_of(from);
         let refuse = |why: String| Err(refusal(service, why));
 
+        if set.is_local {
+            return refuse(format!("there is only one copy; {}", self.replication_remedy(service)));
+        }
         if set.single_copy().is_some() {
             return refuse(
                 "there is only one copy; it gets a second one when another host can store it".to_owned(),
@@ -253,7 +256,7 @@ impl State {
             let Some(volume) = set.volume(&id.volume) else {
                 return Err(Refusal::NoSuchVolume(id.to_string()));
             };
-            if volume.is_formatted {
+            if volume.is_formatted || set.is_converting() {
                 return refuse(format!(
                     "{id} is already in use, and an import never overwrites data; to start again, remove the service and its volumes"
                 ));
@@ -302,7 +305,7 @@ impl State {
     }
 
     /// A job that has started with a snapshot of a service's volumes.
-    fn running_reader(&self, service: &ServiceName) -> Option<&ServiceName> {
+    pub(crate) fn running_reader(&self, service: &ServiceName) -> Option<&ServiceName> {
         if !self.has_features(features::LEVEL_15_VOLUME_CHECKS) {
             return None;
         }
@@ -313,7 +316,11 @@ impl State {
         readers.map(|job| &job.spec.name).find(is_placed)
     }
 
-    fn remove_volumes(&mut self, service: &ServiceName, events: &mut Vec<Event>) -> Applied {
+    pub(in crate::state::apply) fn remove_volumes(
+        &mut self,
+        service: &ServiceName,
+        events: &mut Vec<Event>,
+    ) -> Applied {
         let is_declared =
             self.services.get(service).is_some_and(|declared| !declared.spec.volumes.is_empty());
         if is_declared || self.volume_placement(service).is_some() {

@@ -7,7 +7,7 @@ use crate::event::{Event, EventKind};
 use crate::id::{NodeId, ServiceName};
 use crate::spec::ServiceSpec;
 use crate::spec::volume::VolumeId;
-use crate::state::{State, features};
+use crate::state::State;
 use crate::volume::choice::Choice;
 use crate::volume::{Import, VolumeSet, staging};
 
@@ -36,7 +36,7 @@ impl State {
     pub(crate) fn volume_data_id(&self, service: &ServiceName) -> Option<String> {
         let (spec, set) = self.declared_set(service).ok()?;
         // The previous version keeps writing while an added volume is pending.
-        let is_in_use = set.has_data_of(spec) || set.pending_volume_of(spec).is_some();
+        let is_in_use = set.has_data_of(spec) || set.pending_volume_of(spec).is_some() || set.is_converting();
         if !is_in_use {
             return None;
         }
@@ -66,8 +66,9 @@ impl State {
         let mut volumes: Vec<_> = spec.volumes.iter().map(new_volume).collect();
         for volume in &mut volumes {
             // The spec of a rollback can have a smaller size than the volume.
-            let grown = present.and_then(|set| set.volume(&volume.name)).map_or(0, |old| old.agreed_bytes);
-            volume.wanted_bytes = volume.wanted_bytes.max(grown);
+            let Some(old) = present.and_then(|set| set.volume(&volume.name)) else { continue };
+            volume.source = volume.source.take().or_else(|| old.source.clone());
+            volume.wanted_bytes = volume.wanted_bytes.max(old.agreed_bytes);
             volume.agreed_bytes = volume.wanted_bytes;
         }
 
@@ -89,6 +90,12 @@ impl State {
             return Some("has no copy of the volumes");
         }
         None
+    }
+
+    /// V18: the hosts onto which the backup of local volumes could be restored.
+    pub(crate) fn hosts_for_local_restore(&self, service: &ServiceName) -> Vec<NodeId> {
+        let Ok((spec, _)) = self.declared_set(service) else { return Vec::new() };
+        Choice::new(self, service, &self.set_for_restore(spec)).ranked(None)
     }
 
     /// Checks that enough hosts can store the restored volumes of a service, which need not exist yet.
@@ -142,7 +149,7 @@ impl State {
             return Ok(false);
         }
 
-        let mut set = self.set_for_restore(spec);
+        let set = self.set_for_restore(spec);
         let choice = Choice::new(self, service, &set);
         let hosts = match self.hosts_for_restore(&choice, present, node) {
             Ok(hosts) => hosts,
@@ -150,7 +157,7 @@ impl State {
             Err(_) if choice.awaits_reports() => return Ok(false),
             Err(why) => return Err(why),
         };
-        set.copies = self.new_copies(&hosts);
+        let set = self.with_first_copies(set, &hosts);
 
         let pool = self.volume_data(spec, node).pool;
         let staged = format!("{}/{}", staging::root(&pool), staging::entry(service.as_str(), data));
@@ -160,7 +167,7 @@ impl State {
             self.volumes.imports.insert(id, Import { node, source: format!("{staged}/{}", volume.name) });
         }
 
-        self.exchange_sets(service, self.with_new_history(set));
+        self.exchange_sets(service, set);
         let message =
             format!("the restored volumes of {service} are being created on {}", self.hosts_text(&hosts));
         events.push(self.service_event(EventKind::VolumeChanged, service, message));
@@ -281,13 +288,6 @@ impl State {
         }
 
         self.forget_failures(service);
-    }
-
-    pub(super) fn with_new_history(&self, set: VolumeSet) -> VolumeSet {
-        VolumeSet {
-            history: self.has_features(features::LEVEL_17_REPOSITORY).then_some(self.revision),
-            ..set
-        }
     }
 
     /// Deletes the parked copies of a service, once the volumes in use have their data and can be promoted.

@@ -43,6 +43,10 @@ impl State {
     }
 
     pub(super) fn request_snapshot(&self, id: &VolumeId, set: &mut VolumeSet) -> Applied {
+        if set.is_local {
+            let why = "volumes without DRBD have no snapshots; see 'musterctl backup enable --help'";
+            return Err(refusal(&id.service, why));
+        }
         let mut nodes = set.copies.iter().map(|copy| copy.id.node);
         let node = nodes.find(|node| self.snapshot_objection(id, *node).is_none());
 

@@ -74,6 +74,11 @@ impl State {
                 for volume in &mut set.volumes {
                     let declared = spec.volumes.iter().find(|declared| declared.name == volume.name);
                     volume.wanted_bytes = declared.map_or(0, rounded).max(volume.agreed_bytes);
+                    volume.source = declared.and_then(|it| it.source.clone()).or(volume.source.take());
+                }
+                // V18: a conversion may have failed for lack of space.
+                if set.bytes() > known.bytes() && !set.is_converting() {
+                    set.conversion = None;
                 }
                 self.add_volumes(&mut set, spec);
                 set
@@ -117,6 +122,7 @@ pub(super) fn new_volume(spec: &VolumeSpec) -> Volume {
         is_formatted: false,
         snapshot: None,
         pending_since: None,
+        source: spec.source.clone(),
     }
 }
 

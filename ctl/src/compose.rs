@@ -55,7 +55,12 @@ async fn existing(run: &mut Run, files: &FileArgs) -> Result<Existing, Failure> 
         muster_import::project_name(&files.files, &files.env_file).map_err(|error| not_converted(&error))?;
     let services = converted::existing(run).await?;
     let (known, records_data) = converted::known(run, &name).await?;
-    Ok(Existing { services, known, lacks_sources: !records_data })
+
+    let mut unused_volumes = BTreeMap::new();
+    for set in run.client.get_status(false).await?.volume_sets.into_iter().filter(|set| !set.in_use) {
+        unused_volumes.insert(set.service, set.volumes.into_iter().map(|volume| volume.name).collect());
+    }
+    Ok(Existing { services, known, lacks_sources: !records_data, unused_volumes })
 }
 
 /// A converted project.

@@ -5,6 +5,7 @@ The three hosts share one container engine, and each has a pool of its own.
 
 import shutil
 
+from clustered_systems import hosts_with_disks
 from engines import IMAGE, engines, private_mounts
 from hosts import Hosts
 from s3_store import S3Store
@@ -96,3 +97,32 @@ def test_uploads_are_bound_backed_up_and_restored_on_another_host(tmp_path):
         assert len(shop.stored()) == 1
         hosts.ctl("service", "delete-data", "shop")
         wait_for(lambda: not shop.stored(), "the deletion of the volumes")
+
+
+def test_a_state_directory_binds_its_service_until_it_is_moved_or_deleted():
+    file = """
+    [[service]]
+    name = "notes"
+    [[service.task]]
+    name = "main"
+    exec = { command = ["sh", "-c", "echo >> $STATE_DIRECTORY/starts; exec sleep 86400"], state_directory = "notes" }
+    """
+    with hosts_with_disks(3) as hosts:
+        hosts.apply(file)
+        [home] = hosts.running_on("notes")
+        hosts.ctl("service", "remove", "notes")
+        home.kill()
+        hosts.apply(file, "--detach")
+        wait_for(lambda: f"waits for {home.name}" in hosts.run("status", check=False).stdout, "the reason")
+
+        refused = hosts.run("failover", "notes", check=False)
+        assert refused.returncode == 107 and "/var/lib/notes" in refused.stderr, refused.stderr
+        hosts.ctl("failover", "notes")
+        [new] = hosts.running_on("notes")
+        wait_for((new.dir / "var-lib/notes/starts").exists, "the first start")
+
+        hosts.ctl("service", "remove", "notes")
+        hosts.ctl("service", "delete-data", "notes", "--detach")
+        wait_for(lambda: not (new.dir / "var-lib/notes").exists(), "the deletion")
+        home.start()
+        wait_for(lambda: "data_deleting" not in hosts.run("-o", "json", "status", check=False).stdout, "the last host")

@@ -138,8 +138,13 @@ pub fn import(
     let storage = Storage::read(&mut project, &mut notes);
     let networks = Networks::read(&mut project.model, &mut notes);
     let mut members = members(&mut project, &storage, &networks, &mut notes).map_err(invalid)?;
-    let origin =
-        Origin { storage: &storage, project: &project.name, folder, surroundings: folder, owner: None };
+    let origin = Origin {
+        storage: &storage,
+        project: &project.name,
+        folder,
+        surroundings: folder,
+        known: known::KnownVolumes::default(),
+    };
     if !options.replicate.is_empty() {
         members
             .iter_mut()

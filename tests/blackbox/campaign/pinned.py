@@ -1,10 +1,10 @@
-"""Operations on a pinned service."""
+"""Operations on services whose instances keep their nodes."""
 
 from concurrent.futures import ThreadPoolExecutor
 
 from campaign import faults
 from campaign.step import Step
-from campaign.temporary import deploy, require, running_on, write_file
+from campaign.temporary import deploy, remove, require, running_on, write_file
 from cluster import service_file
 
 NAME = "members"
@@ -58,4 +58,28 @@ def drain_two_members(step: Step) -> float:
     with ThreadPoolExecutor(len(commands)) as pool:
         list(pool.map(lambda command: world.operate(*command, "--detach"), commands))
     require(world, "min-ready", lambda: stopped().intersection(drained), "neither drain has stopped its instance")
+    return faults.crash(step) + 5 if step.random.random() < 0.5 else 10
+
+
+def drain_bound_service(step: Step) -> float:
+    """A service with local data is removed and applied again, and its host is drained. A host may then lose its power."""
+    world, name = step.world, "uploads"
+    starts = write_file(world, "bound-starts", "")
+    data = world.site.dir / "bound-data"
+    data.mkdir(exist_ok=True)
+    text = service_file(name, script=f"echo $MUSTER_NODE >> {starts}; exec sleep 86400")
+    text = text.replace("[[service.task]]", f'[[service.task]]\nmounts = [{{ device = "{data}", path = "{data}", type = "bind" }}]')
+
+    def verify() -> None:
+        nodes = sorted(set(starts.read_text().split()))
+        if len(nodes) != 1:
+            world.story.violate("bound", f"an instance with local data has started on {' and '.join(nodes)}")
+
+    deploy(step, name, text, 1, verify)
+    [home] = running_on(world, name)
+    step.round.finishers.append(lambda: world.operate("service", "delete-data", name))
+    step.round.afterwards.append(["undrain", home])
+    remove(world, name)
+    world.operate("drain", home, "--detach")
+    world.operate("service", "apply", "-f", world.site.dir / f"{name}.toml", "--detach")
     return faults.crash(step) + 5 if step.random.random() < 0.5 else 10

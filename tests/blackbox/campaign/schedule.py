@@ -91,6 +91,7 @@ OPERATIONS = [
     Operation("read-only", read_only.add_delayed_standby, Use.FIRST, ["postgres"], is_latent=True),
     Operation("pinned", pinned.restart_pinned_service, Use.FIRST, is_latent=True),
     Operation("min-ready", pinned.drain_two_members, Use.ALONE),
+    Operation("bound", pinned.drain_bound_service, Use.ALONE),
     Operation("near", zones.prefer_near_instances, Use.FIRST),
     Operation("lose-zone", zones.lose_zone, Use.ALONE),
     Operation("failback", zones.fail_back, Use.ALONE),

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 # The assertions, by the names that `--ignore` accepts.
 KINDS = (
     *("loss", "delay", "overlap", "token", "duplicate", "outage", "redundancy", "failover", "silent"),
-    *("pinned", "min-ready", "near", "failback", "claim", "certificate", "prune"),
+    *("pinned", "bound", "min-ready", "near", "failback", "claim", "certificate", "prune"),
     *("restart", "interruption", "route", "hang", "archive", "lock", "backup"),
 )
 

@@ -103,13 +103,8 @@ pub fn convert(mut project: Project, folder: &Path, existing: &Existing) -> Resu
     let mut warnings: Vec<String> = project.unread.iter().map(|file| unread_warning(file)).collect();
     let (managed, mut members): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| it.extension.is_managed);
     let surroundings = volumes::surroundings(folder);
-    let origin = Origin {
-        storage: &storage,
-        project: &name,
-        folder,
-        surroundings,
-        owner: existing.volume_owner(&name),
-    };
+    let origin =
+        Origin { storage: &storage, project: &name, folder, surroundings, known: existing.volumes_of(&name) };
     let databases = databases::read_all(managed, &origin, existing, &builds, &mut secrets, &mut warnings)?;
     let volumes = volumes::replicate(&mut members, &sizes, &origin, &mut warnings)?;
     if members.iter().any(Member::joins_external_network) {

@@ -1,8 +1,9 @@
 //! Looks up the names that a project's volumes and databases have in the cluster. A name is assigned once (DATA.md D2).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use muster_core::data::{CONTAINER_LABEL, KnownService, SOURCE_LABEL};
+use muster_core::data::{CONTAINER_LABEL, KnownService, PROJECT_LABEL, SOURCE_LABEL};
 use muster_core::id::{ServiceName, VolumeName};
 use muster_core::spec::ServiceSpec;
 use muster_core::spec::mount::Device;
@@ -23,19 +24,49 @@ pub struct Existing {
     pub known: Vec<KnownService>,
     /// Whether the cluster is below the feature level at which it stores the sources of volumes.
     pub lacks_sources: bool,
+    /// The names of the volumes that no service uses, by their service.
+    pub unused_volumes: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// The volumes that a project has in the cluster.
+#[derive(Default)]
+pub struct KnownVolumes {
+    volumes: Vec<KnownVolume>,
+    /// The volumes of a service whose spec was not kept, because it was removed below feature level 20.
+    without_spec: BTreeSet<String>,
 }
 
 impl Existing {
+    /// The services of a project. An agent of 0.6.0 lists none as known.
+    fn of_project(&self, project: &str) -> Vec<KnownService> {
+        let mut all = self.known.clone();
+        for spec in
+            self.services.iter().filter(|spec| spec.labels.get(PROJECT_LABEL).is_some_and(|it| it == project))
+        {
+            if all.iter().all(|known| known.spec.name != spec.name) {
+                let volumes =
+                    spec.volumes.iter().map(|volume| (volume.name.clone(), volume.source.clone())).collect();
+                all.push(KnownService { spec: Arc::new(spec.clone()), is_removed: false, volumes });
+            }
+        }
+        all
+    }
     /// The specs whose ports are kept or avoided.
     pub(super) fn all_specs(&self) -> Vec<ServiceSpec> {
         let removed = self.known.iter().filter(|known| known.is_removed);
         self.services.iter().cloned().chain(removed.map(|known| ServiceSpec::clone(&known.spec))).collect()
     }
 
-    /// The service that has the volumes of a project.
-    pub(super) fn volume_owner(&self, project: &str) -> Option<&KnownService> {
-        let name = service_name(project).ok()?;
-        self.known.iter().find(|known| known.spec.name == name)
+    /// The volumes of a project, all of which belong to the service with its name.
+    pub(super) fn volumes_of(&self, project: &str) -> KnownVolumes {
+        let Ok(name) = service_name(project) else { return KnownVolumes::default() };
+        match self.of_project(project).iter().find(|known| known.spec.name == name) {
+            Some(owner) => KnownVolumes { volumes: known_volumes(owner), without_spec: BTreeSet::new() },
+            None => {
+                let without_spec = self.unused_volumes.get(name.as_str()).cloned().unwrap_or_default();
+                KnownVolumes { volumes: Vec::new(), without_spec }
+            }
+        }
     }
 }
 
@@ -81,14 +112,14 @@ fn pair<'a, W, C>(wanted: &[W], candidates: &'a [C], rules: &[Rule<'_, W, C>]) -
 }
 
 /// A volume that the cluster has.
-struct KnownVolume<'a> {
-    name: &'a VolumeName,
+struct KnownVolume {
+    name: VolumeName,
     /// `None` if an earlier version has created it.
-    source: Option<&'a str>,
+    source: Option<String>,
     mounts: Vec<(String, String)>,
 }
 
-fn known_volumes(owner: &KnownService) -> Vec<KnownVolume<'_>> {
+fn known_volumes(owner: &KnownService) -> Vec<KnownVolume> {
     let mut found = Vec::new();
     for (name, source) in &owner.volumes {
         let mut mounts = Vec::new();
@@ -96,33 +127,37 @@ fn known_volumes(owner: &KnownService) -> Vec<KnownVolume<'_>> {
             let own = task.mounts.iter().filter(|mount| mount.device == Device::Volume(name.clone()));
             mounts.extend(own.map(|mount| (task.name.to_string(), mount.path.clone())));
         }
-        found.push(KnownVolume { name, source: source.as_deref(), mounts });
+        found.push(KnownVolume { name: name.clone(), source: source.clone(), mounts });
     }
     found
 }
 
-fn has_same_source(wanted: &WantedVolume, known: &KnownVolume<'_>) -> bool {
-    known.source == Some(&wanted.source)
+fn has_same_source(wanted: &WantedVolume, known: &KnownVolume) -> bool {
+    known.source.as_ref() == Some(&wanted.source)
 }
 
 /// A directory may have another path only because the project is applied from another place.
-fn has_same_mount(wanted: &WantedVolume, known: &KnownVolume<'_>) -> bool {
-    let may_be_same = known.source.is_none_or(|source| is_directory(source) && is_directory(&wanted.source));
+fn has_same_mount(wanted: &WantedVolume, known: &KnownVolume) -> bool {
+    let may_be_same =
+        known.source.as_deref().is_none_or(|source| is_directory(source) && is_directory(&wanted.source));
     may_be_same && wanted.mounts.iter().any(|mount| known.mounts.contains(mount))
 }
 
-fn has_same_name(wanted: &WantedVolume, known: &KnownVolume<'_>) -> bool {
+fn has_same_name(wanted: &WantedVolume, known: &KnownVolume) -> bool {
     known.source.is_none() && known.name.as_str() == wanted.base
 }
 
 /// The name of each volume, by its source. Named volumes choose before directories.
 pub fn volume_names(
     mut wanted: Vec<WantedVolume>,
-    owner: Option<&KnownService>,
+    existing: &KnownVolumes,
 ) -> Result<BTreeMap<String, VolumeName>, String> {
-    wanted.sort_by_key(|volume| is_directory(&volume.source));
-    let known = owner.map(known_volumes).unwrap_or_default();
-    let found = pair(&wanted, &known, &[&has_same_source, &has_same_mount, &has_same_name]);
+    // Volumes without a spec have names from 0.6.0, which numbered equal ones in the order of `wanted`.
+    if !wanted.iter().any(|volume| existing.without_spec.contains(&format!("{}-2", volume.base))) {
+        wanted.sort_by_key(|volume| is_directory(&volume.source));
+    }
+    let known = &existing.volumes;
+    let found = pair(&wanted, known, &[&has_same_source, &has_same_mount, &has_same_name]);
 
     let mut taken: BTreeSet<String> = known.iter().map(|volume| volume.name.to_string()).collect();
     let mut names = BTreeMap::new();
@@ -184,8 +219,13 @@ fn is_unchanged(wanted: &WantedDatabase, known: &&ServiceSpec) -> bool {
 }
 
 /// The service of each database, in the order of `wanted`.
-pub fn database_names(wanted: &[WantedDatabase], existing: &Existing) -> Result<Vec<ServiceName>, String> {
-    let specs = existing.known.iter().map(|known| known.spec.as_ref());
+pub fn database_names(
+    wanted: &[WantedDatabase],
+    project: &str,
+    existing: &Existing,
+) -> Result<Vec<ServiceName>, String> {
+    let services = existing.of_project(project);
+    let specs = services.iter().map(|known| known.spec.as_ref());
     let known: Vec<&ServiceSpec> = specs.filter(|spec| spec.mode.is_promotable()).collect();
     let found = pair(wanted, &known, &[&is_unchanged, &has_same_volume, &has_same_container]);
 

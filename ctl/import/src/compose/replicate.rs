@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use muster_commands::cli::compose::Replicate;
-use muster_core::data::KnownService;
+
 use muster_core::id::VolumeName;
 use muster_core::spec::file::{Choice, ModeName, MountEntry, Size, TaskEntry, VolumeEntry};
 use muster_core::spec::local_data::HostVolume;
@@ -12,7 +12,7 @@ use muster_core::spec::volume::MAX_VOLUMES;
 
 use super::super::{Part, service_name, shell_quoted};
 use super::files;
-use super::known::{self, WantedVolume};
+use super::known::{self, KnownVolumes, WantedVolume};
 use super::member::Member;
 use super::notes::Notes;
 use super::storage::{self, Storage};
@@ -37,8 +37,7 @@ pub struct Origin<'a> {
     pub folder: &'a Path,
     /// A further directory that is left out of the names of volumes.
     pub surroundings: &'a Path,
-    /// The service that has the project's volumes in the cluster.
-    pub owner: Option<&'a KnownService>,
+    pub known: KnownVolumes,
 }
 
 impl Origin<'_> {
@@ -177,7 +176,7 @@ impl Plan {
 
     fn named(sizes: &BTreeMap<&str, Size>, members: &[Member], origin: &Origin<'_>) -> Result<Self, String> {
         let wanted = sizes.keys().map(|source| origin.wanted_volume(source, members)).collect();
-        let names = known::volume_names(wanted, origin.owner)?;
+        let names = known::volume_names(wanted, &origin.known)?;
         let mut plan = Self { volumes: BTreeMap::new(), identities: BTreeMap::new() };
         for (source, size) in sizes {
             let identity = origin.identity(source);

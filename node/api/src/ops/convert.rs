@@ -41,9 +41,10 @@ pub(super) fn slot(state: &State, service: &str, index: Option<u64>) -> Result<S
     if !state.services.contains_key(&name) {
         return Err(Refusal::NoSuchService(name).into());
     }
-    // An instance of a promotable or pinned service exists while it is not placed, because its data does.
+    // An instance of a promotable, pinned or bound service exists while it is not placed, because its data does.
     let members = state.replica_sets.get(&name).into_iter().flat_map(|set| set.members.keys().copied());
-    let members = members.chain(state.pinned_indexes(&name));
+    let bound = state.homes_of(&name).into_iter().map(|(slot, _)| slot.index);
+    let members = members.chain(state.pinned_indexes(&name)).chain(bound);
     let indexes: BTreeSet<u64> = state.slots_of(&name).map(|(id, _)| id.index).chain(members).collect();
     let slots: Vec<SlotId> =
         indexes.into_iter().map(|index| SlotId { service: name.clone(), index }).collect();

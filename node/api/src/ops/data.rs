@@ -104,7 +104,15 @@ impl Operations {
         let Some(restored) = trial.services.get(service).filter(|_| outcome.reply.is_ok()) else {
             return Ok(());
         };
-        Ok(refuse_replacements(&state, &[ServiceSpec::clone(&restored.spec)])?)
+
+        // The other services of its project stay, so their data is not given up.
+        let project = restored.spec.labels.get(PROJECT_LABEL);
+        let is_included = |spec: &ServiceSpec| {
+            spec.name == *service || (project.is_some() && spec.labels.get(PROJECT_LABEL) == project)
+        };
+        let specs =
+            trial.services.values().map(|service| service.spec.as_ref()).filter(|spec| is_included(spec));
+        Ok(refuse_replacements(&state, &specs.cloned().collect::<Vec<_>>())?)
     }
 
     /// Moves an instance that its local data binds to `home`, whether or not that host is up. The data stays behind.

@@ -73,7 +73,7 @@ pub(super) fn destination(
     }
     let is_held = state.slots.get(slot).and_then(|it| it.current()).is_some_and(|it| it.session.is_some());
     match scheduler::best_elsewhere(state, slot, now) {
-        Some(_) if !is_held && state.is_exclusive(&slot.service) => Ok(None),
+        Some(_) if !is_held && state.is_exclusive(&slot.service) && state.home_of(slot).is_none() => Ok(None),
         Some(best) => Ok(Some(best)),
         None => Err(ApiError::NowhereToGo(with_refusals(state, slot, now))),
     }

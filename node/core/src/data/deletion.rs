@@ -1,6 +1,7 @@
 //! The files and engine volumes that a host deletes for a removed service (DATA.md D4).
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
@@ -8,6 +9,9 @@ use super::{DataRecord, Deletion, Home};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::spec::local_data::{LocalData, LocalKind, container_name, image_volume_name};
 use crate::state::State;
+
+/// The number of components of `/var/lib`, with the root.
+const STATE_ROOT_DEPTH: usize = 3;
 
 /// The data that one host deletes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,16 +82,25 @@ impl State {
         order
     }
 
-    /// Whether a service that exists, or whose data is kept, has this local data or a part of it.
+    /// Whether a pool, or a service that exists or whose data is kept, uses an engine's volume, or any part of a state directory.
     fn is_used_by_any(&self, data: &LocalData<'_>) -> bool {
+        let mut used: Vec<PathBuf> =
+            self.volumes.pools.values().map(|pool| PathBuf::from(&pool.location)).collect();
         for name in self.services.keys().chain(self.removed_services()) {
             let Some(spec) = self.last_spec(name) else { continue };
+            used.extend(spec.host_sources().into_iter().map(PathBuf::from));
             let record = self.data.services.get(name).cloned().unwrap_or_default();
-            if record.all_local_data(spec).iter().any(|other| other.overlaps(data)) {
-                return true;
-            }
+            let all = record.all_local_data(spec);
+            used.extend(
+                all.iter().filter(|other| other.kind == LocalKind::StateDirectory).map(LocalData::path),
+            );
         }
-        false
+
+        // A service that only sees a parent, such as a monitor with the host's root, does not keep the data.
+        let own = if data.kind == LocalKind::StateDirectory { data.path() } else { PathBuf::from(data.name) };
+        let is_in_state_directory =
+            |other: &PathBuf| own.starts_with(other) && other.components().count() > STATE_ROOT_DEPTH;
+        used.iter().any(|other| other.starts_with(&own) || is_in_state_directory(other))
     }
 
     /// The directories and devices of a service that an operator has provided. Muster never deletes them.

@@ -44,9 +44,16 @@ impl State {
         found
     }
 
-    /// A removed database returns with another directory or another server.
+    /// A database gets another directory, or a removed one returns with another server.
     fn replaced_database(&self, spec: &ServiceSpec) -> Option<Replacement> {
         let name = &spec.name;
+        if self.replica_sets.get(name).is_some_and(|set| set.is_initialized()) {
+            let old = self.services.get(name)?.spec.data_directory()?;
+            let new = spec.data_directory().filter(|new| *new != old)?;
+            return Some(Replacement(format!(
+                "the database {name} has its data in {old}, and would get the directory {new}"
+            )));
+        }
         let unused = self.data.unused(name).filter(|unused| unused.set.is_some())?;
         if self.replica_sets.contains_key(name) || unused.is_continued_by(spec) {
             return None;
@@ -229,7 +236,21 @@ impl<'a> Comparison<'a> {
     /// The storage with data that no task of the new specs uses.
     fn abandoned(&self) -> BTreeSet<Storage> {
         let used: BTreeSet<Storage> = self.after.iter().flat_map(|spec| self.storage_of(spec)).collect();
-        let previous = self.before.iter().flat_map(|spec| self.storage_of(spec));
+
+        // A change of some services of a project may leave a database out that their tasks still reach.
+        let all: Vec<&ServiceSpec> = self.all.iter().collect();
+        let tasks = self.after.iter().flat_map(|spec| &spec.tasks);
+        let mut reached: BTreeSet<ServiceName> = tasks
+            .flat_map(|task| self.database_targets(task, &all).into_values())
+            .map(|storage| storage.service)
+            .collect();
+        reached.retain(|name| all.iter().all(|spec| spec.name != *name));
+
+        let previous = self
+            .before
+            .iter()
+            .filter(|spec| !reached.contains(&spec.name))
+            .flat_map(|spec| self.storage_of(spec));
         previous.filter(|storage| !used.contains(storage) && self.has_data(storage)).collect()
     }
 

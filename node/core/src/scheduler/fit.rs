@@ -181,7 +181,9 @@ impl<'a> Fit<'a> {
                 || self.state.members(name).any(|(_, own)| own.id == node)
                 || self.state.is_home(name, node)
                 || self.state.local_volume_host(name) == Some(node);
-        if is_member_node {
+        let is_converted_here = self.state.volumes.sets.get(name).is_some_and(|set| set.is_converting())
+            && self.state.import_node(name) == Some(node);
+        if is_member_node || is_converted_here {
             return true;
         }
 

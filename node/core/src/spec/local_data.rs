@@ -44,20 +44,6 @@ pub enum LocalKind {
 }
 
 impl LocalData<'_> {
-    /// Whether two pieces of local data have any files in common, if they are on one host.
-    pub(crate) fn overlaps(&self, other: &Self) -> bool {
-        let host_path = |data: &Self| match data.kind {
-            LocalKind::StateDirectory => Some(data.path()),
-            LocalKind::HostPath => Some(PathBuf::from(data.name)),
-            LocalKind::EngineVolume | LocalKind::ImageVolume => None,
-        };
-        match host_path(self).zip(host_path(other)) {
-            Some((own, other)) => own.starts_with(&other) || other.starts_with(&own),
-            None => {
-                self.kind == LocalKind::EngineVolume && other.kind == self.kind && self.name == other.name
-            }
-        }
-    }
     /// The path at which its task sees it.
     #[must_use]
     pub fn path(&self) -> PathBuf {
@@ -128,6 +114,21 @@ impl ServiceSpec {
             .flat_map(TaskSpec::stated_local_data)
             .map(|data| data.name)
             .filter(|name| !self.is_portable(name))
+    }
+
+    /// The sources of all its volumes and mounts, also of read-only ones, and the directories of its database.
+    pub(crate) fn host_sources(&self) -> Vec<&str> {
+        let mut found = Vec::from_iter(self.data_directory());
+        if let Some(postgres) = self.postgres() {
+            found.extend(
+                postgres.directories.wal.iter().chain(&postgres.directories.tablespaces).map(String::as_str),
+            );
+        }
+        for task in &self.tasks {
+            found.extend(volumes(task).filter_map(|volume| volume.split(':').next()));
+            found.extend(task.mounts.iter().map(|mount| mount.device.as_str()));
+        }
+        found
     }
 
     /// Instances of `everywhere` and promotable services never move.

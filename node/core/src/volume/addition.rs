@@ -38,8 +38,9 @@ impl State {
         let Some(name) = added.first().map(|first| &first.name) else { return Ok(()) };
         let service = &spec.name;
 
-        // A changed name would otherwise start the service on an empty volume. From feature level 20, DATA.md D3 covers that.
-        let has_general_check = self.has_features(features::LEVEL_20_DATA_RECORDS);
+        // A changed name would otherwise start the service on an empty volume. DATA.md D3 covers that if it has the previous spec.
+        let has_general_check =
+            self.has_features(features::LEVEL_20_DATA_RECORDS) && self.last_spec(service).is_some();
         let present = self.services.get(service).map(|declared| &declared.spec);
         let is_in_use = |volume: &&Volume| present.is_none_or(|present| declares(present, &volume.name));
         let mut in_use = set.volumes.iter().filter(is_in_use);

@@ -2,7 +2,7 @@
 
 use super::choice::Choice;
 use super::{Conversion, CopyId, VolumeSet, staging};
-use crate::id::{NodeId, Revision, ServiceName, VolumeName};
+use crate::id::{NodeId, Revision, ServiceName};
 use crate::spec::file::Size;
 use crate::state::State;
 use crate::state::slot::Phase;
@@ -110,15 +110,10 @@ impl State {
         set: &VolumeSet,
     ) -> Result<NodeId, String> {
         let own = set.single_copy().and_then(|copy| self.nodes.get(&copy.id.node));
-        let (own, declared) = own.zip(self.services.get(service)).ok_or("their host is unknown")?;
+        let own = own.ok_or("their host has left the cluster")?;
         let choice = Choice::new(self, service, set);
         if let Some(why) = choice.objection(own) {
             return Err(format!("{} {why}", own.name));
-        }
-        // Only a volume that the service mounts can be imported.
-        let is_declared = |name: &VolumeName| declared.spec.volumes.iter().any(|volume| volume.name == *name);
-        if let Some(dropped) = set.volumes.iter().find(|volume| !is_declared(&volume.name)) {
-            return Err(format!("the service no longer declares its volume {}", dropped.name));
         }
 
         if let Some(partner) = choice.best(own.id, None) {
@@ -148,15 +143,19 @@ impl State {
         is_settled && self.running_reader(service).is_none() && self.conversion_partner(service, set).is_ok()
     }
 
-    /// Whether no other operation concerns the volumes, all of which have their data.
+    /// Whether no other operation concerns the volumes, and all that the service declares have their data.
     pub(crate) fn may_convert(&self, service: &ServiceName, set: &VolumeSet) -> bool {
+        let Some(declared) = self.services.get(service).filter(|it| !it.spec.volumes.is_empty()) else {
+            return false;
+        };
         self.pause.is_none()
             && !self.is_held()
-            && self.services.get(service).is_some_and(|declared| declared.wanted)
+            && declared.wanted
             && !self.data_backups.restores.contains_key(service)
             && !self.volumes.parked.contains_key(service)
             && set.current_count() == 1
-            && set.volumes.iter().all(|volume| volume.is_formatted)
+            && set.has_data_of(&declared.spec)
+            && self.import_node(service).is_none()
     }
 
     /// Checks that the files fit into volumes of the declared sizes; `None` until their host has measured them.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use muster_core::command::{Command, DrainOptions, NodeChange};
 use muster_core::data::{DataCommand, Home};
 use muster_core::id::NodeId;
+use muster_core::spec::file::ServiceEntry;
 use muster_core::spec::{Driver, Mode, ServiceSpec};
 use muster_core::state::features::LEVEL_19_DERIVED_DEFAULTS;
 
@@ -109,6 +110,62 @@ fn a_removed_service_returns_to_its_host() {
 }
 
 #[test]
+fn a_stopped_instance_keeps_its_host_when_it_is_pinned_or_unpinned() {
+    let app =
+        |pinned| ServiceSpec { pinned, mode: Mode::Replicated { count: 1 }, ..with_state("app", "app") };
+    for was_pinned in [false, true] {
+        let (mut world, home) = running(World::new(3, 3), app(was_pinned));
+        world.must(Command::SetServiceWanted { service: name("app"), wanted: false });
+        world.come_to_rest();
+        world.put(app(!was_pinned)).reply.unwrap();
+
+        world.close(world.state.nodes[&home].session.unwrap());
+        world.must(Command::SetServiceWanted { service: name("app"), wanted: true });
+        world.come_to_rest();
+        assert_eq!(host(&world), None, "it waits for its host");
+    }
+}
+
+#[test]
+fn a_new_image_does_not_release_the_home_that_its_volume_has_caused() {
+    let app = |tag: u32| {
+        let file = format!(
+            "name = 'app'\nplacement.portable_data = ['cache']\n[[task]]\nname = 'web'\n\
+container = {{ image = 'app:{tag}', volumes = ['cache:/cache'] }}"
+        );
+        ServiceSpec::try_from(toml::from_str::<ServiceEntry>(&file).unwrap()).unwrap()
+    };
+    let declare = |world: &mut World, tag: u32| {
+        let paths = BTreeSet::from(["/uploads".to_owned()]);
+        world.must(Command::Data(DataCommand::NoteDeclaredPaths {
+            node: NodeId(1),
+            source: format!("app:{tag}"),
+            paths,
+        }));
+        for session in world.state.sessions.clone().values() {
+            let looked = world.state.services[&name("app")].declared;
+            world.must(Command::NotePaths {
+                node: session.node,
+                session: session.id,
+                missing: BTreeSet::new(),
+                looked,
+            });
+        }
+        world.come_to_rest();
+    };
+    let mut world = World::new(3, 3);
+    world.put(app(1)).reply.unwrap();
+    declare(&mut world, 1);
+    let home = host(&world).unwrap();
+
+    remove(&mut world, "app");
+    world.put(app(2)).reply.unwrap();
+    world.close(world.state.nodes[&home].session.unwrap());
+    declare(&mut world, 2);
+    assert_eq!((host(&world), world.state.home_of(&slot("app", 0))), (None, Some(Home::Node(home))));
+}
+
+#[test]
 fn another_directory_or_host_needs_a_confirmation_only_once_there_is_data() {
     let renamed = [with_state("app", "other")];
     let mut unstarted = World::new(3, 3);
@@ -128,7 +185,7 @@ fn another_directory_or_host_needs_a_confirmation_only_once_there_is_data() {
 
 #[test]
 fn a_deletion_spares_other_hosts_and_the_directories_of_other_services() {
-    for (neighbour, deleted) in [("other", &["/var/lib/app"][..]), ("app", &[])] {
+    for (neighbour, deleted) in [("other", &["/var/lib/app"][..]), ("app", &[]), ("app/part", &[])] {
         let (mut world, home) = bound();
         world.put(with_state("neighbour", neighbour)).reply.unwrap();
         remove(&mut world, "app");

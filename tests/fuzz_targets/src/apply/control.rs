@@ -83,6 +83,7 @@ pub(super) fn commands() -> Vec<(&'static str, u8, Vec<Command>)> {
         ("promotion", UPGRADED, super::promotion::commands(&state)),
         ("access", UPGRADED, super::access::commands(&state)),
         ("volumes", UPGRADED, super::volumes::commands(&state)),
+        ("data", UPGRADED, super::volumes::data_commands(&state)),
     ];
     for (_, start, commands) in &seeds {
         drop(after(if *start == HELD { held() } else { upgraded() }, commands));

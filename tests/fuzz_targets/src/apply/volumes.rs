@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use muster_core::command::Command;
+use muster_core::data::DataCommand;
 use muster_core::id::{ServiceName, VolumeName};
 use muster_core::scheduler;
 use muster_core::spec::mount::Device;
@@ -17,6 +18,21 @@ use crate::scene;
 
 fn data() -> VolumeName {
     VolumeName::new("data").expect("a legal name")
+}
+
+/// Removes a service with volumes, and deletes its data.
+pub(super) fn data_commands(state: &State) -> Vec<Command> {
+    let service = ServiceName::new("uploads").expect("a legal name");
+    let node = *state.nodes.keys().next().expect("a cluster has a node");
+    let paths = ["/uploads".to_owned()].into();
+    let mut commands = declaration(state, &service);
+    commands.extend([
+        Command::Data(DataCommand::NoteDeclaredPaths { node, source: "uploads:1".to_owned(), paths }),
+        Command::RemoveService { service: service.clone() },
+        Command::Data(DataCommand::Delete(service.clone())),
+        Command::Data(DataCommand::Deleted { node, service, request: state.revision }),
+    ]);
+    commands
 }
 
 /// Declares the service, and reports a pool on every node.

@@ -63,7 +63,7 @@ pub fn read_all(
         });
     }
 
-    let services = known::database_names(&wanted, existing)?;
+    let services = known::database_names(&wanted, origin.project, existing)?;
     let mut databases = Vec::new();
     for ((member, service), wanted) in members.into_iter().zip(services).zip(wanted) {
         databases.push(Database::read(member, service, wanted.source, builds, secrets, warnings)?);

@@ -193,3 +193,24 @@ fn a_link_takes_no_port_of_its_container_and_a_name_without_a_link_is_reported()
         assert!(deployment.warnings.concat().contains(warning), "{:?}", deployment.warnings);
     }
 }
+
+#[test]
+fn volumes_keep_the_names_that_they_got_without_a_source() {
+    let text = "services: { a: { image: a, volumes: ['./data:/a'] }, b: { image: b, volumes: ['data:/b'] } }\nvolumes: { data: }";
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("compose.yaml");
+    std::fs::write(&path, format!("name: shop\n{text}")).unwrap();
+    let convert = |existing: &Existing| {
+        specs(&crate::compose::deployment(&[path.display().to_string()], &[], existing).unwrap())
+    };
+    let mounted = |specs: &[ServiceSpec]| -> Vec<String> {
+        specs[0].tasks.iter().map(|task| task.mounts[0].device.as_str().to_owned()).collect()
+    };
+    assert_eq!(mounted(&convert(&Existing::default())), ["data-2", "data"]);
+
+    // Version 0.6.0 has named the directory first.
+    let unused_volumes = [("shop".to_owned(), ["data".to_owned(), "data-2".to_owned()].into())].into();
+    let services = convert(&Existing { unused_volumes, lacks_sources: true, ..Existing::default() });
+    assert_eq!(mounted(&services), ["data", "data-2"]);
+    assert_eq!(mounted(&convert(&Existing { services, ..Existing::default() })), ["data", "data-2"]);
+}

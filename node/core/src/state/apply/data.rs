@@ -149,7 +149,7 @@ impl State {
         let Some(service) = self.services.get(name).cloned() else { return };
         if let Some(record) = self.data.services.get(name).cloned() {
             let spec = &service.spec;
-            if spec.pinned && previous.is_some_and(|previous| previous.pinned) {
+            if spec.pinned {
                 self.restore_pinning(name, &record);
             }
             let released = self.released_homes(&record, spec, previous);
@@ -168,11 +168,27 @@ impl State {
         self.bind_placed_instances(name, &mut Vec::new());
     }
 
-    /// Returns the instances of a pinned service to the nodes that they had before its removal.
+    /// Pins the instances that are not placed to the nodes that they had while they were bound, or before the service's removal.
     fn restore_pinning(&mut self, name: &ServiceName, record: &DataRecord) {
         self.edit_pinning(name, |pinning| {
-            if pinning.nodes.is_empty() {
-                pinning.nodes = record.homes.iter().map(|(index, home)| (*index, home.node())).collect();
+            for (index, home) in &record.homes {
+                let is_taken =
+                    home.node().is_some() && pinning.nodes.values().any(|node| *node == home.node());
+                if !is_taken && !pinning.nodes.contains_key(index) {
+                    pinning.nodes.insert(*index, home.node());
+                }
+            }
+        });
+    }
+
+    /// Binds the instances of a service that is no longer pinned to their nodes, if it has local data.
+    pub(super) fn keep_homes_of_pinning(&mut self, name: &ServiceName) {
+        let Some(service) = self.services.get(name).filter(|_| self.binds_instances(name)).cloned() else {
+            return;
+        };
+        self.edit_data_record(name, |record| {
+            for (index, node) in &service.pinning.nodes {
+                record.homes.insert(*index, node.map_or(Home::Gone, Home::Node));
             }
         });
     }
@@ -184,7 +200,10 @@ impl State {
         spec: &ServiceSpec,
         previous: Option<&ServiceSpec>,
     ) -> Vec<u64> {
-        let is_all_portable = !spec.placement.portable_data.is_empty() && self.local_data(spec).is_empty();
+        // The hosts may not have reported the paths of a new image yet, so those of the previous one count too.
+        let mut all_data = previous.into_iter().chain([spec]).flat_map(|spec| record.all_local_data(spec));
+        let is_all_portable =
+            !spec.placement.portable_data.is_empty() && all_data.all(|data| spec.is_portable(data.name));
         let has_new_constraints = previous.is_some_and(|it| it.placement.require != spec.placement.require);
         let mut released = Vec::new();
         for (index, home) in &record.homes {

@@ -438,7 +438,10 @@ impl State {
             return self.move_pinned(slot, to, events);
         }
 
-        let entry = self.slots.get(slot).ok_or_else(|| Refusal::NoSuchInstance(slot.clone()))?.clone();
+        // A bound instance exists while it is not placed, because its data does.
+        let is_bound = self.wants(slot) && to.is_some() && self.home_of(slot).is_some();
+        let entry = self.slots.get(slot).cloned().or_else(|| is_bound.then(Slot::default));
+        let entry = entry.ok_or_else(|| Refusal::NoSuchInstance(slot.clone()))?;
         let target = match to {
             None => None,
             Some(node) => {

@@ -194,6 +194,7 @@ impl State {
 
         self.forget_former(&name, fallback);
         self.follow_job_spec(&name, Some(&before));
+        self.keep_homes_of_pinning(&name);
         self.follow_pinned_spec(&name);
         if rollout {
             self.begin_rollout(&name, runs_since, true);

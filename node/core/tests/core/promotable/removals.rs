@@ -47,6 +47,8 @@ fn another_directory_needs_a_confirmation() {
         "{found:?}"
     );
 
+    assert_eq!(before.state.data_replacements(std::slice::from_ref(&moved)).len(), 1);
+
     world.put(moved).reply.unwrap();
     settle(&mut world);
     assert_ne!(set(&world).id, set(&before).id);

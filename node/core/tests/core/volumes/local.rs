@@ -1,6 +1,6 @@
 //! V18: volumes on hosts without DRBD, and their conversion.
 
-use muster_core::command::Command;
+use muster_core::command::{Command, NodeChange};
 use muster_core::id::NodeId;
 use muster_core::spec::WhenAlone;
 use muster_core::state::features::LEVEL_19_DERIVED_DEFAULTS;
@@ -122,6 +122,16 @@ fn the_directories_are_deleted_only_after_their_import() {
     assert!(world.state.volumes.discarded.contains(&directories));
     assert_eq!((world.current(), &world.volumes().conversion), (vec![A, B], &None));
     assert_eq!(world.volumes().history, before.volumes().history, "the backups continue");
+}
+
+#[test]
+fn a_cordon_does_not_hold_up_the_import() {
+    let mut world = importing();
+    world.must(Command::ChangeNode { node: A, change: NodeChange::Cordon(true) });
+    world.report(A, in_sync());
+    world.report(B, in_sync());
+    world.come_to_rest();
+    assert_eq!(world.primary(), Some(A));
 }
 
 #[test]

@@ -88,7 +88,7 @@ impl Cluster {
         Existing {
             services: state.services.values().map(|service| ServiceSpec::clone(&service.spec)).collect(),
             known: names.filter_map(|name| state.known_service(name)).collect(),
-            lacks_sources: false,
+            ..Existing::default()
         }
     }
 

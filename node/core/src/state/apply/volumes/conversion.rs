@@ -80,6 +80,7 @@ impl State {
         let mut volumes = set.volumes.clone();
         for volume in &mut volumes {
             volume.is_formatted = false;
+            volume.pending_since = None;
             volume.agreed_bytes = volume.wanted_bytes;
             let id = VolumeId { service: service.clone(), volume: volume.name.clone() };
             self.volumes

@@ -16,7 +16,7 @@ const MAX_OBJECTIONS: usize = 3;
 
 impl VolumeSet {
     /// Whether each volume that the spec declares has a file system.
-    fn has_data_of(&self, spec: &ServiceSpec) -> bool {
+    pub(crate) fn has_data_of(&self, spec: &ServiceSpec) -> bool {
         spec.volumes
             .iter()
             .all(|declared| self.volume(&declared.name).is_some_and(|volume| volume.is_formatted))

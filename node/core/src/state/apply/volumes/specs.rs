@@ -37,8 +37,11 @@ impl State {
     /// Checks the volumes of one spec against its pending imports and its set.
     fn check_declared_volumes(&self, spec: &ServiceSpec) -> Result<(), String> {
         let declares = |name: &VolumeName| spec.volumes.iter().any(|volume| volume.name == *name);
+        // V18: a conversion also imports the volumes that the service has dropped.
+        let is_converting = self.volumes.sets.get(&spec.name).is_some_and(|set| set.is_converting());
         if let Some(id) =
             self.volumes.imports.keys().find(|id| id.service == spec.name && !declares(&id.volume))
+            && !is_converting
         {
             return Err(format!(
                 "an import into {id} is pending, but the service has no such volume; declare it, or cancel the import with \

@@ -127,7 +127,8 @@ def test_a_project_is_built_deployed_and_released_without_a_restart_of_the_rest(
 
         broken = "services: { worker: { entrypoint: [/usr/bin/false] } }"
         (site.project / "compose.override.yaml").write_text(broken)
-        assert "the rollout of shop is paused" in site.apply("--timeout", "3m", status=1)
+        assert "compose.override.yaml is not read" in site.ctl("service", "validate", "-f", "compose.yaml")
+        assert "the rollout of shop is paused" in site.apply("-f", "compose.override.yaml", "--timeout", "3m", status=1)
         (site.project / "compose.override.yaml").unlink()
 
         # The worker keeps crashing until the web container has been updated.

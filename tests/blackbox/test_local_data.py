@@ -47,6 +47,10 @@ class Shop:
         return (row["method"], row["condition"]) == ("volumes", "ok")
 
 
+def problems(hosts):
+    return {each["service"]: each for each in hosts.ctl("status")["cluster"]["problems"]}
+
+
 def own_pool(host):
     return f'[volumes]\npool = "{host.dir}/pool"\n'
 
@@ -122,7 +126,8 @@ def test_a_state_directory_binds_its_service_until_it_is_moved_or_deleted():
         wait_for((new.dir / "var-lib/notes/starts").exists, "the first start")
 
         hosts.ctl("service", "remove", "notes")
+        assert {"kind": "data_unused", "advisory": True}.items() <= problems(hosts)["notes"].items()
         hosts.ctl("service", "delete-data", "notes", "--detach")
         wait_for(lambda: not (new.dir / "var-lib/notes").exists(), "the deletion")
         home.start()
-        wait_for(lambda: "data_deleting" not in hosts.run("-o", "json", "status", check=False).stdout, "the last host")
+        wait_for(lambda: "notes" not in problems(hosts), "the deletion on the last host")

@@ -8,6 +8,17 @@ from client import PORT
 from ledger import COMMAND, LONG_SUSPENSION, MOUNT, POOL, Ledger, is_frozen, server_pid, service_file
 from machines import in_parallel, wait_for
 
+TWO_VOLUMES = """
+[[service]]
+name = "files"
+volume = [{ name = "a", size = "32MiB" }, { name = "b", size = "32MiB" }]
+
+[[service.task]]
+name = "idle"
+mounts = [{ volume = "a", path = "/srv/a" }, { volume = "b", path = "/srv/b" }]
+exec.command = ["/bin/sleep", "infinity"]
+"""
+
 
 def pool_files(guest):
     return guest.run(f"find {POOL} -type f -size +1M 2>/dev/null || true").split()
@@ -142,19 +153,56 @@ def test_task_fails_over(lab, install):
         wait_for(lambda: not server_pid(old), "the old task to exit")
 
 
-def test_missing_module_is_reported_before_anything_is_created(lab):
-    lab.clear()
-    guest = lab.guests[1]
+def remove_drbd(guest):
+    """Returns the file of the module."""
     module = guest.run("modinfo --filename drbd").strip()
     wait_for(lambda: guest.execute("modprobe --remove drbd")[0] == 0, "the module to be unused")
     guest.run(f"mv {module} {module}.away; systemctl restart muster")
+    return module
+
+
+def restore_drbd(guest, module):
+    guest.run(f"mv {module}.away {module}; modprobe drbd")
+
+
+def test_a_host_without_the_module_is_reported_and_gets_its_copy_later(lab):
+    lab.clear()
+    guest = lab.guests[1]
+    module = remove_drbd(guest)
 
     ledger = Ledger(lab)
-    lab.apply(ledger.file, "--detach")
-    ledger.wait_explained("module")
-    assert not ledger.show()["copies"]
-    assert not any(in_parallel(pool_files, lab.guests))
+    lab.apply(ledger.file)
+    assert [copy["node"] for copy in ledger.show()["copies"]] == [lab.guests[0].name]
+    assert "module" in lab.run("check", check=False).stdout
+    assert not pool_files(guest)
 
-    guest.run(f"mv {module}.away {module}; modprobe drbd")
-    with ledger:
-        pass
+    restore_drbd(guest, module)
+    wait_for(lambda: ledger.show()["state"] == "redundant", "the second copy")
+    lab.clear()
+
+
+def test_volumes_without_drbd_are_replicated_once_the_hosts_have_it(lab):
+    def inside(script):
+        return lab.run("service", "exec", "files", "--", "sh", "-ec", script).stdout
+
+    def is_replicated():
+        shown = lab.ctl("volume", "show", "files")
+        return shown["state"] == "redundant" and all(volume["formatted"] for volume in shown["volumes"])
+
+    lab.clear()
+    modules = in_parallel(remove_drbd, lab.guests)
+    lab.apply(TWO_VOLUMES)
+    [first] = lab.running_on("files")
+    directory = lab.ctl("volume", "show", "files")["directory"]
+    inside("echo one > /srv/a/file; echo two > /srv/b/file; chown 12:34 /srv/b/file")
+
+    for guest, module in zip(lab.guests, modules, strict=True):
+        restore_drbd(guest, module)
+    wait_for(is_replicated, "the conversion")
+    wait_for(lambda: first.execute(f"test -e {directory}")[0] != 0, "the deletion of the directories")
+    wait_for(lambda: lab.running_on("files"), "the start on the replicated volumes")
+
+    lab.run("failover", "files")
+    assert lab.running_on("files") != [first]
+    assert inside("cat /srv/a/file /srv/b/file; stat -c %u:%g /srv/b/file").split() == ["one", "two", "12:34"]
+    lab.clear()

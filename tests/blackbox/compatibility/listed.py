@@ -19,8 +19,11 @@ class Listed:
 
 _SCHEMAS = ("schema", "openapi")
 _DERIVED = "The key has a default now. Files that state it keep their meaning, and Muster still prints it."
+_AFTER_REMOVAL = ("faulty", "paused", "crashing", "node_lost", "no_quorum")
+_UNUSED_DATA = "The data of a removed database is new advice, which does not change the exit status."
 
 LISTED: list[Listed] = [
+    Listed(_AFTER_REMOVAL, "*[data_unused orders*]: absent -> *", _UNUSED_DATA),
     Listed(
         _SCHEMAS,
         '*Entry.properties.env.additionalProperties.anyOf.1.$ref: "*/SecretEntry" -> "*/VariableEntry"',

@@ -52,7 +52,8 @@ pub(super) fn change(change: &Change, agent: &Path) -> Result<(), VolumeError> {
             Some(_) | None => Err(VolumeError("the copy is not attached".to_owned())),
         },
         Change::Down(service) => with_record(service, |record, seen| {
-            if record.is_local && seen.holder.is_none() {
+            if record.is_local {
+                // Its mounts do not depend on the record, and a holder that has just started waits for the new one.
                 local::detach(record)
             } else if !seen.is_primary {
                 // A holder that has not promoted it waits for the new resource.

@@ -29,6 +29,10 @@ fn from_state(problem: Problem) -> v1::Problem {
     }
 }
 
+fn advice(problem: Problem) -> v1::Problem {
+    v1::Problem { advisory: true, ..from_state(problem) }
+}
+
 impl View<'_> {
     /// Returns the problems, and the warnings that repeat them for clients that know only warnings.
     pub(super) fn problems(&self) -> (Vec<v1::Problem>, Vec<String>) {
@@ -78,7 +82,7 @@ impl View<'_> {
             .chain(self.job_problems())
             .chain(self.blocked_stops())
             .chain(self.local_data_problems())
-            .chain(self.state.unused_data_problems().into_iter().map(from_state))
+            .chain(self.state.unused_data_problems().into_iter().map(advice))
             .chain(backup_advice)
             .chain(self.state.monitoring_advice().map(from_state))
             .take(MAX_LISTED)
@@ -121,7 +125,7 @@ impl View<'_> {
             self.state.services.values().filter(|service| service.wanted && self.state.nodes.len() > 1);
         let problems = services.filter_map(|service| {
             if let Some(binding) = self.state.binding_problem(&service.spec) {
-                return Some(v1::Problem { advisory: true, ..from_state(binding) });
+                return Some(advice(binding));
             }
             let data = LocalData::of(self.state, &service.spec)?;
             Some(v1::Problem {
@@ -131,8 +135,8 @@ impl View<'_> {
             })
         });
         // Advice must not push a failure past the limit of the list.
-        let (advice, failures): (Vec<_>, Vec<_>) = problems.partition(|problem| problem.advisory);
-        failures.into_iter().chain(advice)
+        let (advisory, failures): (Vec<_>, Vec<_>) = problems.partition(|problem| problem.advisory);
+        failures.into_iter().chain(advisory)
     }
 
     /// Returns whether a voter that is up can also store log entries.

@@ -153,6 +153,12 @@ def test_task_fails_over(lab, install):
         wait_for(lambda: not server_pid(old), "the old task to exit")
 
 
+def clear_with_reports(lab):
+    """The cluster keeps the reports of the pools until all copies are deleted."""
+    lab.clear()
+    wait_for(lambda: not lab.ctl("volume", "list")["volume_pools"], "the deletion of all copies")
+
+
 def remove_drbd(guest):
     """Returns the file of the module."""
     module = guest.run("modinfo --filename drbd").strip()
@@ -166,7 +172,7 @@ def restore_drbd(guest, module):
 
 
 def test_a_host_without_the_module_is_reported_and_gets_its_copy_later(lab):
-    lab.clear()
+    clear_with_reports(lab)
     guest = lab.guests[1]
     module = remove_drbd(guest)
 
@@ -189,7 +195,7 @@ def test_volumes_without_drbd_are_replicated_once_the_hosts_have_it(lab):
         shown = lab.ctl("volume", "show", "files")
         return shown["state"] == "redundant" and all(volume["formatted"] for volume in shown["volumes"])
 
-    lab.clear()
+    clear_with_reports(lab)
     modules = in_parallel(remove_drbd, lab.guests)
     lab.apply(TWO_VOLUMES)
     [first] = lab.running_on("files")

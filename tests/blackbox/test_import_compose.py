@@ -19,7 +19,7 @@ DATA = APP + "    volumes: [data:/data]\n"
 ENVIRONMENT = {"PATH": os.environ["PATH"], "HOME": "/home/operator", "FROM_SHELL": "shell"}
 
 DOTENV = r"""
-# A comment, in Latin-1: für
+# A comment
 export EXPORTED=1
 COMMENTED=tulip # change it
 HASH=a#b
@@ -266,8 +266,8 @@ def test_nothing_is_dropped_or_changed_silently(compose, expected, tmp_path):
         ({"compose.yaml": APP + "    extends: app"}, "extends forms a cycle"),
         ({"compose.yaml": APP + "include: [compose.yaml]"}, "include forms a cycle"),
         ({"compose.yaml": APP + "    env_file: none.env"}, "none.env: No such file"),
-        ({"compose.yaml": APP, ".env": "A=1\nB=für"}, ".env: line 2: the value of B is not UTF-8"),
-        ({"compose.yaml": APP, ".env": "\xff\xfeA\0"}, "the encoding is UTF-16"),
+        ({"compose.yaml": APP, ".env": "A=1\nB=für"}, ".env: line 2: is not UTF-8 text; save the file as UTF-8"),
+        ({"compose.yaml": APP, ".env": "A\0=\0"}, "iconv -f UTF-16"),
         ({"compose.yaml": APP, "compose.override.yml": "["}, "compose.override.yml: "),
     ],
 )

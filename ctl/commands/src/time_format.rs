@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use muster_core::calendar::{UtcTime, date_of, days_until};
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use muster_core::calendar::UtcTime;
+use muster_core::spec::duration::{Time, TimeError};
 
 mod zoned;
 
@@ -15,30 +18,10 @@ pub fn iso(time_ms: u64) -> String {
     UtcTime(time_ms).to_string()
 }
 
-/// Parses ISO 8601 in UTC: a date, or a date and a time with `Z`, with or without fractions of a second.
+/// Parses ISO 8601: a date, or a date and a time. Without an offset, it is in UTC.
 pub fn parse_iso(text: &str) -> Option<u64> {
-    let text = text.strip_suffix('Z').unwrap_or(text);
-    let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00:00:00"));
-    let mut date = date.splitn(3, '-').map(|part| part.parse::<u64>().ok());
-    let year = date.next()??;
-    let month = date.next()??;
-    let day = date.next()??;
-    let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
-    let mut time = time.splitn(3, ':').map(|part| part.parse::<u64>().ok());
-    let hour = time.next()??;
-    let minute = time.next()??;
-    let second = time.next().unwrap_or(Some(0))?;
-    let in_range = (1970..10_000).contains(&year)
-        && (1..=12).contains(&month)
-        && (1..=31).contains(&day)
-        && hour < 24
-        && minute < 60
-        && second < 61;
-    let days = in_range.then(|| days_until(year, month, day))?;
-    let ms = format!("{fraction:0<3}").get(..3)?.parse::<u64>().ok()?;
-    // A day that the month does not have is refused by converting back.
-    (date_of(days) == (year, month, day))
-        .then_some(days * MS_PER_DAY + hour * 3_600_000 + minute * 60_000 + second * 1000 + ms)
+    let time = text.parse().or_else(|_| Offset::UTC.to_timestamp(text.parse::<DateTime>()?)).ok()?;
+    u64::try_from(time.as_millisecond()).ok()
 }
 
 /// A human-readable relative time: `3 s ago`, `in 5 min`.
@@ -77,30 +60,8 @@ pub fn limit(ms: u64) -> String {
 /// # Errors
 /// A message that lists the accepted forms.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("'{text}' is not a duration; use a unit, such as 500ms, 30s, 15m, 1h30m or 2d");
-    let mut rest = text.trim();
-    let mut total_ms: u64 = 0;
-    if rest.is_empty() {
-        return Err(wrong());
-    }
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
-        let (number, tail) = rest.split_at(digits);
-        let letters = tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(letters);
-        let unit_ms = match unit {
-            "ms" => 1,
-            "s" => 1000,
-            "m" | "min" => 60_000,
-            "h" => 3_600_000,
-            "d" => MS_PER_DAY,
-            _ => return Err(wrong()),
-        };
-        let ms = number.parse::<u64>().ok().and_then(|n| n.checked_mul(unit_ms)).ok_or_else(wrong)?;
-        total_ms = total_ms.checked_add(ms).ok_or_else(wrong)?;
-        rest = tail;
-    }
-    Ok(Duration::from_millis(total_ms))
+    let time: Time = text.trim().parse().map_err(|error: TimeError| error.to_string())?;
+    Ok(time.0)
 }
 
 /// A duration in whole milliseconds.
@@ -130,6 +91,7 @@ mod tests {
     fn shorter_forms_are_read_and_impossible_ones_refused() {
         assert_eq!(parse_iso("2026-01-01"), Some(1_767_225_600_000));
         assert_eq!(parse_iso("2026-01-01T00:00"), Some(1_767_225_600_000));
+        assert_eq!(parse_iso("2026-01-01T02:00:00+02:00"), Some(1_767_225_600_000));
         assert_eq!(parse_iso("2026-01-01T00:00:00.5Z"), Some(1_767_225_600_500));
         for wrong in ["2026-02-30", "2026-13-01", "yesterday", "2026-01-01T25:00:00Z", "1969-01-01"] {
             assert_eq!(parse_iso(wrong), None, "{wrong}");

@@ -141,10 +141,5 @@ pub(crate) fn names(all: &[impl AsRef<str>], most: usize) -> String {
 
 /// Quotes an argument for a POSIX shell if necessary.
 pub(crate) fn quoted(argument: &str) -> Cow<'_, str> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:".contains(c);
-    if !argument.is_empty() && argument.chars().all(is_plain) {
-        Cow::Borrowed(argument)
-    } else {
-        Cow::Owned(format!("'{}'", argument.replace('\'', r"'\''")))
-    }
+    shlex::Quoter::new().allow_nul(true).quote(argument).unwrap_or_default()
 }

@@ -17,7 +17,6 @@ const HARMLESS: &[&str] = &[
     "output is not mailed",
     "the limits of PAM do not apply",
     "keeps its trailing blanks",
-    "the file is not in UTF-8",
     // keepalived
     "Muster does not use VRRP",
     "authenticate each other with certificates",

@@ -166,14 +166,14 @@ pub fn read(source: &str, options: &ComposeOptions, node: &str) -> Result<Import
         folder.canonicalize().map_err(unread)
     };
     if is_compose(source) {
-        let text = std::fs::read_to_string(path).map_err(unread)?;
+        let text = source::read(path).map_err(unread)?;
         return compose::import(source, &text, &folder()?, node, options);
     }
     if matches!(ending.as_deref(), Some("xml" | "cib")) {
         return pacemaker::import(source, &source::read(path).map_err(unread)?);
     }
     if name == "Procfile" || name.starts_with("Procfile.") || name.ends_with(".Procfile") {
-        let text = std::fs::read_to_string(path).map_err(unread)?;
+        let text = source::read(path).map_err(unread)?;
         return procfile::import(source, &text, &folder()?).map_err(wrong);
     }
     unit::import(&muster_unit_ocf::unit::load::find(source).map_err(unread)?).map_err(wrong)
@@ -255,12 +255,7 @@ fn service_name(text: &str) -> Result<ServiceName, String> {
 
 /// Quotes text as a single shell word.
 fn shell_quoted(text: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-=:,@%+".contains(c);
-    if !text.is_empty() && text.chars().all(plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
+    shlex::Quoter::new().allow_nul(true).quote(text).unwrap_or_default().into_owned()
 }
 
 #[cfg(test)]

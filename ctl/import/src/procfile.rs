@@ -24,7 +24,11 @@ pub fn import(source: &str, text: &str, folder: &Path) -> Result<Imported, Strin
                 .to_owned(),
         ..Imported::default()
     };
-    if let Ok(env) = std::fs::read_to_string(folder.join(".env")) {
+    let env_file = folder.join(".env");
+    // Python's virtual environments are often directories of this name.
+    if env_file.is_file() {
+        let env =
+            super::source::read(&env_file).map_err(|error| format!("{}: {error}", env_file.display()))?;
         let names: Vec<&str> = env.lines().filter_map(variable).collect();
         let names = names.join(", ");
         imported.notes.push(format!(

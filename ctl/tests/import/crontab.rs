@@ -58,7 +58,7 @@ fn lock_files_and_double_backslashes_are_noted() {
 
 #[test]
 fn variables_apply_to_the_following_entries() {
-    let text = b"# caf\xe9\r\nA = ' x '\r\n@hourly root one\r\nSHELL=/bin/bash\r\nA=\"$HOME\" # y\r\nCRON_TZ=Asia/Tokyo\r\n\
+    let text = b"# caf\xc3\xa9\r\nA = ' x '\r\n@hourly root one\r\nSHELL=/bin/bash\r\nA=\"$HOME\" # y\r\nCRON_TZ=Asia/Tokyo\r\n\
                  TZ=Asia/Seoul\r\nMAILTO=ops\r\n5\t4  * * sun\troot  B=1 two";
     let imported = import("cron.d/x", text, &["--zone", "UTC"]);
     assert_eq!([0, 1].map(|job| exec(&imported, job)["env"]["A"].clone()), [" x ", "\"$HOME\" # y"]);

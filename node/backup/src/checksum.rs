@@ -48,8 +48,7 @@ impl Checksum {
     /// The digest of the bytes so far.
     #[must_use]
     pub fn digest(&self) -> Digest {
-        let sha256 =
-            self.context.clone().finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let sha256 = hex::encode(self.context.clone().finish());
         Digest { bytes: self.bytes, sha256 }
     }
 }

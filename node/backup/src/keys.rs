@@ -227,13 +227,5 @@ pub(crate) fn decode_text(input: impl Read) -> Result<Zeroizing<String>, String>
         ));
     }
 
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-        String::from_utf16_lossy(&Zeroizing::new(units.collect::<Vec<_>>()))
-    };
-    Ok(Zeroizing::new(match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        all => String::from_utf8_lossy(all).into_owned(),
-    }))
+    muster_text::decode_value(&bytes).map(Zeroizing::new).map_err(|wrong| wrong.with_line())
 }

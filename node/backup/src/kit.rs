@@ -58,7 +58,7 @@ impl Kit {
     ) -> Result<Self, String> {
         let random = ring::rand::generate::<[u8; PASSWORD_BYTES]>(&ring::rand::SystemRandom::new())
             .map_err(|_| "the system provides no random numbers; use another machine")?;
-        let password = random.expose().iter().map(|byte| format!("{byte:02x}")).collect();
+        let password = hex::encode(random.expose());
 
         let pair = KeyPair::generate();
         // The preceding line is a comment with the public key.

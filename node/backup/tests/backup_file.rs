@@ -236,7 +236,7 @@ fn a_key_file_works_however_it_was_saved() {
         text.replace('\n', "\r").into_bytes(),
         format!("\u{feff}{private}").into_bytes(),
         format!("Public key: {}\n\n\t{} # prod\n", keys.pair.public, private.to_lowercase()).into_bytes(),
-        [b"# caf\xe9\n", KeyPair::generate().file.as_bytes(), text.as_bytes()].concat(),
+        ["# café\n".as_bytes(), KeyPair::generate().file.as_bytes(), text.as_bytes()].concat(),
     ] {
         muster_backup::read(&file, &keys.file("saved", &saved)).unwrap();
     }

@@ -56,7 +56,7 @@ pub fn prepare(config: &Config, cluster_name: &str) -> Result<Initialized, NodeE
     let token = Token::generate(authority.certificate().pin())?;
     let first = FirstToken {
         id: token.id.clone(),
-        hash: token.hash().iter().map(|b| format!("{b:02x}")).collect(),
+        hash: hex::encode(token.hash()),
         expires_ms: now.plus(TOKEN_TTL).0,
         uses: TOKEN_USES,
     };

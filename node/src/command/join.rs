@@ -93,7 +93,7 @@ pub(super) fn claim(
     seed.write(directory.path()).map_err(|e| NodeError::from(DirectoryError::from(e)))?;
     let machine_id = directory.machine_id().to_owned();
     let identity = Identity {
-        cluster_id: reply.cluster_id.iter().map(|b| format!("{b:02x}")).collect(),
+        cluster_id: hex::encode(&reply.cluster_id),
         cluster_name: reply.cluster_name,
         node_id: reply.node,
         node_name: name,

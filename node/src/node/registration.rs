@@ -330,14 +330,7 @@ async fn done(proposer: &Proposer, command: Command) -> bool {
 }
 
 fn hash_from_hex(digits: &str) -> Option<[u8; 32]> {
-    let mut hash = [0u8; 32];
-    if digits.len() != 64 {
-        return None;
-    }
-    for (place, pair) in hash.iter_mut().zip(digits.as_bytes().chunks(2)) {
-        *place = u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()?;
-    }
-    Some(hash)
+    hex::FromHex::from_hex(digits).ok()
 }
 
 #[cfg(test)]

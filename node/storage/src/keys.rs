@@ -6,7 +6,6 @@
 //! keys/secrets    encrypts secrets; only on Raft members
 //! ```
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
@@ -69,19 +68,12 @@ pub fn storage_key(data_dir: &Path) -> Result<SealingKey, KeyError> {
 pub fn write_hex(text: &mut String, key: &SealingKey) {
     // Reserve once, because a string that grows leaves copies of the key in memory.
     text.reserve(2 * KEY_BYTES + 1);
-    for byte in key.bytes() {
-        write!(text, "{byte:02x}").expect("a string takes everything");
-    }
+    text.push_str(&Zeroizing::new(hex::encode(key.bytes())));
 }
 
 /// Parses a key from hexadecimal digits.
 pub fn from_hex(digits: &str) -> Option<SealingKey> {
-    if digits.len() != 2 * KEY_BYTES || !digits.is_ascii() {
-        return None;
-    }
     let mut bytes = Zeroizing::new([0; KEY_BYTES]);
-    for (byte, pair) in bytes.iter_mut().zip(digits.as_bytes().chunks(2)) {
-        *byte = u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()?;
-    }
+    hex::decode_to_slice(digits, bytes.as_mut_slice()).ok()?;
     SealingKey::from_bytes(bytes.as_slice())
 }

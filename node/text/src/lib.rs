@@ -20,7 +20,7 @@ use std::fmt;
 
 use serde::de::DeserializeOwned;
 
-pub use decode::{decode, without_mark};
+pub use decode::{decode, decode_value};
 pub use look_alike::found_space;
 pub use tree::{Node, Value};
 
@@ -47,6 +47,12 @@ impl fmt::Display for ParseError {
 }
 
 impl ParseError {
+    /// The error with its line, for a message that already names the file.
+    #[must_use]
+    pub fn with_line(&self) -> String {
+        format!("line {}: {self}", self.line)
+    }
+
     fn at(line: usize, problem: impl Into<String>) -> Self {
         Self { line, path: Vec::new(), problem: problem.into() }
     }

@@ -31,7 +31,7 @@ impl Secret {
         let mut bytes = [0; SECRET_DIGITS / 2];
         let filled = crate::verifier::provider().secure_random.fill(&mut bytes);
         filled.map_err(|error| CertificateError::not_made(rustls::Error::from(error)))?;
-        Ok(Self(bytes.iter().map(|byte| format!("{byte:02x}")).collect()))
+        Ok(Self(hex::encode(bytes.as_slice())))
     }
 
     /// Returns the hash that the cluster stores.

@@ -123,8 +123,13 @@ async fn put(
     create: bool,
 ) -> Result<pb::PutSecretReply, Failure> {
     let value = read_value(run, file)?;
-    let value = Zeroizing::new(muster_text::without_mark(&value).into_owned());
-    let value = trimmed(&value).to_vec().into();
+    let value = muster_text::decode_value(&value).map(Zeroizing::new).map_err(|wrong| {
+        Failure::Usage(format!(
+            "the value of secret {name}: {}; encode binary data with base64",
+            wrong.with_line()
+        ))
+    })?;
+    let value = trimmed(value.as_bytes()).to_vec().into();
     let request = pb::PutSecretRequest { name: name.to_owned(), value, create, ..Default::default() };
     run.client.put_secret(request).await
 }

@@ -116,7 +116,8 @@ pub fn set_cluster(name: &str, id: &str, environment: &Environment) -> Result<()
 
     let path = config_path.with_file_name(file);
     let failed = |source| Failure::Io { doing: "writing the context to ~/.config/muster", source };
-    let before = String::from_utf8_lossy(&local::read(&path).map_err(failed)?).into_owned();
+    let before = muster_text::decode(&local::read(&path).map_err(failed)?);
+    let before = before.map_err(|wrong| failed(std::io::Error::other(wrong.with_line())))?;
     let is_replaced = |line: &str| line.split('=').next().is_some_and(|key| key.trim() == "cluster");
     let kept: Vec<&str> = before.lines().filter(|line| !is_replaced(line)).collect();
     let after = format!("{}\ncluster = {}\n", kept.join("\n"), toml::Value::from(id));

@@ -41,8 +41,11 @@ impl AgentConfig {
     /// A missing file has the defaults.
     pub(crate) fn read(path: &Path) -> io::Result<Self> {
         match local::read(path) {
-            Ok(bytes) => toml::from_str(&String::from_utf8_lossy(&bytes))
-                .map_err(|error| io::Error::other(error.message().to_owned())),
+            Ok(bytes) => {
+                let text =
+                    muster_text::decode(&bytes).map_err(|wrong| io::Error::other(wrong.with_line()))?;
+                toml::from_str(&text).map_err(|error| io::Error::other(error.message().to_owned()))
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error),
         }

@@ -108,18 +108,12 @@ impl CommandLine {
     }
 }
 
-/// Quotes a word for a POSIX shell.
+/// Quotes a word for Bash in printable ASCII, as a header requires.
 fn quote(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,@+".contains(&byte);
-    let is_printable = |byte: u8| (b' '..=b'~').contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        word.to_owned()
-    } else if word.bytes().all(is_printable) {
-        format!("'{}'", word.replace('\'', r"'\''"))
+    if word.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
+        shlex::try_quote(word).unwrap_or_default().into_owned()
     } else {
-        let escape =
-            |byte: u8| if is_plain(byte) { char::from(byte).to_string() } else { format!("\\{byte:03o}") };
-        format!("$'{}'", word.bytes().map(escape).collect::<String>())
+        format!("$'{}'", word.as_bytes().escape_ascii())
     }
 }
 
@@ -142,8 +136,8 @@ mod tests {
     #[test]
     fn the_displayed_command_is_quoted_and_bounded() {
         assert_eq!(move_command("web/2", "n1").display(), "musterctl move web/2 --to n1");
-        assert_eq!(move_command("-y", "it's").display(), r"musterctl move '--to=it'\''s' -- -y");
-        assert_eq!(move_command("a\n", "").display(), r"musterctl move $'a\012' --to ''");
+        assert_eq!(move_command("-y", "it's").display(), r#"musterctl move "--to=it's" -- -y"#);
+        assert_eq!(move_command("a\n", "").display(), r"musterctl move $'a\n' --to ''");
         assert_eq!(
             move_command("a", &"x".repeat(5000)).display(),
             format!("musterctl move a --to{TRUNCATED}")

@@ -64,9 +64,7 @@ fn statement<'a>(text: &'a str, variables: &mut Variables) -> Result<Statement<'
         let (line, after) = line_and_rest(rest);
         (variables.expand(line.split(" #").next().unwrap_or_default().trim_end())?, after)
     };
-    if value.contains(char::REPLACEMENT_CHARACTER) {
-        return Err(format!("the value of {name} is not UTF-8; convert the file to UTF-8"));
-    }
+
     Ok((Some((name.to_owned(), value)), after))
 }
 

@@ -39,8 +39,19 @@ pub struct Project {
     pub variables: Variables,
 }
 
-/// Reads a text file. Bytes that are not UTF-8 become replacement characters, so that comments may contain them.
-pub fn read(path: &Path) -> Result<String, String> {
+/// Reads a text file, and normalizes its line endings.
+fn read(path: &Path) -> Result<String, String> {
+    muster_text::decode(&read_bytes(path)?)
+        .map_err(|wrong| format!("{}: {}", path.display(), wrong.with_line()))
+}
+
+/// Reads a secret or a config, which keeps its line endings.
+pub fn read_value(path: &Path) -> Result<String, String> {
+    muster_text::decode_value(&read_bytes(path)?)
+        .map_err(|wrong| format!("{}: {}", path.display(), wrong.with_line()))
+}
+
+fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", path.display());
     if !std::fs::metadata(path).map_err(failed)?.is_file() && path != Path::new("/dev/null") {
         return Err(format!("{}: not a regular file", path.display()));
@@ -52,10 +63,7 @@ pub fn read(path: &Path) -> Result<String, String> {
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(format!("{}: larger than 4 MiB", path.display()));
     }
-    if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
-        return Err(format!("{}: the encoding is UTF-16; convert the file to UTF-8", path.display()));
-    }
-    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
+    Ok(bytes)
 }
 
 /// Loads the project of the file `path`, whose content is `content`.
@@ -160,7 +168,6 @@ fn describe_syntax_error(content: &str, error: &serde_yaml_ng::Error) -> String 
 }
 
 fn parse(content: &str) -> Result<Value, String> {
-    let content = content.trim_start_matches('\u{feff}');
     let mut document: Value =
         serde_yaml_ng::from_str(content).map_err(|error| describe_syntax_error(content, &error))?;
     if document.is_null() {
@@ -178,7 +185,10 @@ fn parse(content: &str) -> Result<Value, String> {
 pub fn is_project(path: &Path) -> bool {
     let has_key =
         |text: &str, key: &str| text.lines().any(|line| line.replace(['"', '\''], "").starts_with(key));
-    read(path).is_ok_and(|text| {
+    // A project in a wrong encoding must be recognised, so that its reader can name the line.
+    read_bytes(path).is_ok_and(|bytes| {
+        let text =
+            muster_text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
         (has_key(&text, "services:") || has_key(&text, "include:")) && !has_key(&text, "service:")
     })
 }

@@ -59,18 +59,13 @@ impl Storage {
         for (name, value) in project.model.table("configs").0 {
             let part = |key| value.get(key).and_then(text);
             let content = match part("file") {
-                Some(file) => load::read(Path::new(&file)),
+                Some(file) => load::read_value(Path::new(&file))
+                    .map_err(|why| format!("{why}; or copy it to every host, and list it in volumes")),
                 None => part("content")
                     .or_else(|| project.variables.get(&part("environment")?))
                     .ok_or_else(|| "its content is not in the project".to_owned()),
             };
             match content {
-                Ok(content) if content.contains(char::REPLACEMENT_CHARACTER) => {
-                    notes.lose(
-                        &format!("config {name}"),
-                        "it is not UTF-8 text; copy it to every host, and list it in volumes",
-                    );
-                }
                 Ok(content) => drop(storage.configs.insert(name, content)),
                 Err(why) => notes.lose(&format!("config {name}"), &why),
             }

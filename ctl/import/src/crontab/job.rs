@@ -58,14 +58,7 @@ impl Entry<'_> {
             // A digest of the command would allow the password to be guessed.
             identity = self.schedule;
         }
-        if origin.is_recoded
-            && !(self.command.is_ascii()
-                && self.variables.keys().filter_map(|name| self.variable(name)).all(str::is_ascii))
-        {
-            draft.notes.push(
-                "changed: the file is not in UTF-8, but the job's command and variables are".to_owned(),
-            );
-        }
+
         let sets_locale =
             self.variables.keys().any(|name| name.starts_with("LANG") || name.starts_with("LC_"));
         let exec = ExecEntry {

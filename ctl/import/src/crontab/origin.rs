@@ -35,8 +35,6 @@ pub struct Origin {
     pub stem: String,
     /// The zone of entries without `CRON_TZ`.
     pub zone: String,
-    /// Whether bytes of the file were read in another encoding than UTF-8.
-    pub is_recoded: bool,
 }
 
 /// Recognizes a crontab by its name or its directory.
@@ -100,8 +98,7 @@ impl Origin {
         };
         let zone = options.zone.clone().unwrap_or_else(|| assume_zone(notes));
         check_zone(&zone)?;
-        let is_recoded = path.is_file() && std::fs::read_to_string(&path).is_err();
-        Ok(Self { owner, stem, zone, is_recoded })
+        Ok(Self { owner, stem, zone })
     }
 }
 

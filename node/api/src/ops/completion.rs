@@ -78,7 +78,7 @@ fn generate(content: Generated) -> Result<String, String> {
         Generated::Password => {
             let mut random = [0; GENERATED_BYTES];
             getrandom::fill(&mut random).map_err(|error| error.to_string())?;
-            Ok(random.iter().map(|byte| format!("{byte:02x}")).collect())
+            Ok(hex::encode(random.as_slice()))
         }
         Generated::PrivateKey => {
             muster_tls::KeyPair::generate().map(|key| key.to_pem()).map_err(|error| error.to_string())

@@ -1,9 +1,11 @@
-//! Parses and prints durations (`30s`, `1h30m`, `250ms`) and duration ranges (`1s..30s`). Only whole numbers are allowed.
+//! Parses and prints durations (`30s`, `1h30m`, `250ms`) and duration ranges (`1s..30s`).
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use jiff::SpanRelativeTo;
+use jiff::fmt::friendly::SpanParser;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// A duration in whole milliseconds, written with units.
@@ -23,19 +25,14 @@ pub struct TimeRange {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimeError {
     /// The syntax is invalid.
-    #[error(
-        "'{0}' is not a duration: write integers with units, such as \"30s\", \"5m\", \"1h30m\" or \"250ms\""
-    )]
+    #[error("'{0}' is not a duration; use a unit, such as 500ms, 30s, 15m, 1h30m or 2d")]
     Form(String),
-    /// The value is too large.
-    #[error("the duration '{0}' is too long")]
-    TooLong(String),
     /// The syntax of a range is invalid.
     #[error("'{0}' is not a duration range: write it as \"1s..30s\", the shorter duration first")]
     Range(String),
 }
 
-/// The units, longest first, in milliseconds. A duration uses each at most once, in this order.
+/// The printed units, longest first, in milliseconds.
 const UNITS: [(&str, u64); 5] =
     [("d", 24 * 3_600_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
@@ -44,29 +41,10 @@ impl FromStr for Time {
 
     fn from_str(text: &str) -> Result<Self, TimeError> {
         let form = || TimeError::Form(text.to_owned());
-        let too_long = || TimeError::TooLong(text.to_owned());
-        let mut rest = text;
-        let mut units = &UNITS[..];
-        let mut total_ms = 0u64;
-        if rest.is_empty() {
-            return Err(form());
-        }
-        while !rest.is_empty() {
-            let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(form)?;
-            let (number, after) = rest.split_at(digits);
-            let unit_end = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
-            let (unit, after) = after.split_at(unit_end);
-            let at = units.iter().position(|(name, _)| *name == unit).ok_or_else(form)?;
-            if number.is_empty() {
-                return Err(form());
-            }
-            let number: u64 = number.parse().map_err(|_| too_long())?;
-            let ms = number.checked_mul(units[at].1).ok_or_else(too_long)?;
-            total_ms = total_ms.checked_add(ms).ok_or_else(too_long)?;
-            rest = after;
-            units = &units[at + 1..];
-        }
-        Ok(Self(Duration::from_millis(total_ms)))
+        let span = SpanParser::new().parse_span(text).map_err(|_| form())?;
+        let signed = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| form())?;
+        let duration = Duration::try_from(signed).map_err(|_| form())?;
+        if duration.subsec_nanos().is_multiple_of(1_000_000) { Ok(Self(duration)) } else { Err(form()) }
     }
 }
 
@@ -153,6 +131,8 @@ mod tests {
             ("1m5ms", 60_005, "1m5ms"),
             ("7d", 604_800_000, "7d"),
             ("0s", 0, "0s"),
+            ("1.5s", 1_500, "1s500ms"),
+            ("2min", 120_000, "2m"),
         ] {
             let time: Time = text.parse().unwrap();
             assert_eq!((time.0, time.to_string()), (Duration::from_millis(ms), printed.to_owned()));
@@ -161,12 +141,12 @@ mod tests {
 
     #[test]
     fn invalid_durations_are_rejected() {
-        for text in ["", "30", "s", "1.5s", "-1s", "1s1h", "1s1s", "1 s", "1x", "١s", "1ms2"] {
+        for text in
+            ["", "30", "s", "1us", "-1s", "1s1h", "1s1s", "1mo", "1x", "١s", "1ms2", "99999999999999999999s"]
+        {
             assert!(matches!(text.parse::<Time>(), Err(TimeError::Form(_))), "{text}");
         }
-        for text in ["99999999999999999999s", "18446744073709551615d"] {
-            assert!(matches!(text.parse::<Time>(), Err(TimeError::TooLong(_))), "{text}");
-        }
+
         for text in ["1s", "30s..1s"] {
             assert!(matches!(text.parse::<TimeRange>(), Err(TimeError::Range(_))), "{text}");
         }
@@ -174,9 +154,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn durations_round_trip(min in any::<u64>(), more in any::<u64>()) {
+        fn durations_round_trip(min in 0..1_u64 << 48, more in 0..1_u64 << 48) {
             let min = Time(Duration::from_millis(min));
-            let max = Time(min.0.saturating_add(Duration::from_millis(more)).min(Duration::from_millis(u64::MAX)));
+            let max = Time(min.0 + Duration::from_millis(more));
             prop_assert_eq!(min.to_string().parse(), Ok(min));
             let range = TimeRange { min, max };
             prop_assert_eq!(range.to_string().parse(), Ok(range));

@@ -1,4 +1,4 @@
-//! Expands the wildcards `*` and `?` in the paths of `EnvironmentFile`.
+//! Expands the wildcards `*`, `?` and `[a-z]` in the paths of `EnvironmentFile`.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ pub(super) fn expand(entry: &str) -> Vec<String> {
     let (sign, pattern) = entry.strip_prefix('-').map_or(("", entry), |path| ("-", path));
     let mut paths = vec![PathBuf::from("/")];
     for part in pattern.split('/').filter(|part| !part.is_empty()) {
-        if !part.contains(['*', '?']) {
+        if !part.contains(['*', '?', '[']) {
             paths.iter_mut().for_each(|path| path.push(part));
             continue;
         }
@@ -25,20 +25,8 @@ pub(super) fn expand(entry: &str) -> Vec<String> {
 
 /// As in a shell, a wildcard does not match the dot of a hidden file.
 fn matches(pattern: &str, name: &str) -> bool {
-    let name: Vec<char> = name.chars().collect();
-    // Which prefixes of the name match the pattern so far.
-    let mut matched: Vec<bool> = (0..=name.len()).map(|length| length == 0).collect();
-    for wanted in pattern.chars() {
-        matched = if wanted == '*' {
-            let first = matched.iter().position(|is_match| *is_match);
-            (0..=name.len()).map(|length| first.is_some_and(|first| first <= length)).collect()
-        } else {
-            let longer =
-                matched.iter().zip(&name).map(|(is_match, c)| *is_match && (wanted == '?' || wanted == *c));
-            std::iter::once(false).chain(longer).collect()
-        };
-    }
-    matched.last() == Some(&true) && (name.first() != Some(&'.') || pattern.starts_with('.'))
+    let options = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
+    glob::Pattern::new(pattern).is_ok_and(|pattern| pattern.matches_with(name, options))
 }
 
 #[cfg(test)]
@@ -47,7 +35,9 @@ mod tests {
 
     #[test]
     fn wildcards_match_as_in_a_shell() {
-        for (pattern, name) in [("*.env", "a.env"), ("a?c*", "abc"), ("*a*b", "xaab"), (".*", ".a")] {
+        for (pattern, name) in
+            [("*.env", "a.env"), ("a?c*", "abc"), ("*a*b", "xaab"), (".*", ".a"), ("[a-c]", "b")]
+        {
             assert!(matches(pattern, name), "{pattern} {name}");
         }
         for (pattern, name) in [("*.env", "a.env~"), ("*.env", ".a.env"), ("a?", "a")] {

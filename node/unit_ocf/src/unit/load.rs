@@ -78,15 +78,22 @@ pub(super) fn find_in(unit: &str, folders: &[PathBuf]) -> io::Result<Found> {
     Ok(Found { name: real.unwrap_or(name), files })
 }
 
-/// A comment may be in another encoding than UTF-8; a setting may not.
+/// As in systemd, a comment may be in another encoding, so that a unit runs here if it runs there.
 fn read_text(path: &Path) -> io::Result<String> {
     let bytes = std::fs::read(path)?;
-    let is_comment = |line: &&[u8]| matches!(line.trim_ascii_start().first(), Some(b'#' | b';'));
-    let mut lines = bytes.split(|byte| *byte == b'\n').filter(|line| !is_comment(line));
-    if lines.any(|line| std::str::from_utf8(line).is_err()) {
-        return Err(io::Error::other(format!("{} has a setting that is not valid UTF-8", path.display())));
+    let (text, _, has_errors) = encoding_rs::UTF_8.decode(&bytes);
+    for (number, line) in (1..).zip(text.lines()) {
+        if has_errors
+            && line.contains(char::REPLACEMENT_CHARACTER)
+            && !line.trim_start().starts_with(['#', ';'])
+        {
+            let path = path.display();
+            return Err(io::Error::other(format!(
+                "{path}: line {number}: is not valid UTF-8; convert the file with iconv"
+            )));
+        }
     }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(text.into_owned())
 }
 
 /// The names of the links to a unit. A link names its unit even if that is masked.

@@ -42,8 +42,6 @@ pub fn settings(text: &str) -> Result<Vec<Setting>, (usize, String)> {
 /// The lines, without comments and empty ones. A line that ends in a backslash continues on the next line that is not a comment,
 /// and a space replaces the backslash.
 fn joined(text: &str) -> Vec<(usize, String)> {
-    // An editor on another system may have added a byte order mark.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut all = Vec::new();
     let mut open: Option<(usize, String)> = None;
     for (at, line) in text.lines().enumerate() {
@@ -159,7 +157,7 @@ mod tests {
             found.iter().map(|s| format!("{} {}={}", s.section, s.key, s.value)).collect();
         assert_eq!(lines, ["Service ExecStart=/bin/a    one    two", "Install Alias="]);
         // Saved on Windows, and last edited without a line end.
-        let odd = settings("\u{feff}[Service]\r\nExecStart=/bin/a \\\r\n  one\r\n\r\n[Install]").unwrap();
+        let odd = settings("[Service]\r\nExecStart=/bin/a \\\r\n  one\r\n\r\n[Install]").unwrap();
         assert_eq!(odd.iter().map(|s| s.value.as_str()).collect::<Vec<_>>(), ["/bin/a    one"]);
         assert_eq!(settings("[Service]\nExecStart\n").unwrap()[0].key, "line 2");
         assert_eq!(settings("[Service]\n[Install\n").unwrap_err().0, 2);

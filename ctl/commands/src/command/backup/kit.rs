@@ -103,7 +103,8 @@ fn read_ca(path: &Path) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let read = local::open(path).and_then(|input| input.take(MAX_CA_READ_BYTES).read_to_end(&mut bytes));
     read.map_err(|error| unusable(format!("cannot read the CA file {file}: {error}; check the path")))?;
-    let text = String::from_utf8_lossy(&muster_text::without_mark(&bytes)).into_owned();
+    let text = muster_text::decode_value(&bytes)
+        .map_err(|wrong| unusable(format!("the CA file {file}: {}", wrong.with_line())))?;
     // The cluster stores this text unencrypted.
     if !text.contains("-----BEGIN CERTIFICATE-----") || text.contains("PRIVATE KEY-----") {
         return Err(unusable(format!(

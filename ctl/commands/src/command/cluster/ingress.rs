@@ -35,10 +35,12 @@ fn setting(key: &str, value: &str) -> Result<pb::IngressSetting, Failure> {
 }
 
 fn read(key: &str, path: &str) -> Result<String, Failure> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let read =
-        local::open(Path::new(path)).and_then(|file| file.take(MAX_FILE_BYTES).read_to_string(&mut text));
+        local::open(Path::new(path)).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
     read.map_err(|error| Failure::Usage(format!("{key}: cannot read {path}: {error}")))?;
+    let text = muster_text::decode_value(&bytes)
+        .map_err(|wrong| Failure::Usage(format!("{key}: {path}: {}", wrong.with_line())))?;
     if text.trim().is_empty() {
         return Err(Failure::Usage(format!("{key}: {path} is empty; to restore the default, write {key}=")));
     }

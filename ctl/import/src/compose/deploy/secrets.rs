@@ -33,21 +33,23 @@ impl Secrets {
     pub fn of_project(project: &mut Project) -> Result<Self, String> {
         let mut declared = BTreeMap::new();
         for (name, source) in project.model.table("secrets").0 {
-            let value = match (source.get("file").and_then(text), source.get("environment").and_then(text)) {
-                (Some(file), _) => {
-                    Some(load::read(Path::new(&file)).map_err(|why| format!("secrets.{name}: {why}"))?)
-                }
-                (None, Some(variable)) => Some(
-                    project
-                        .variables
-                        .get(&variable)
-                        .ok_or(format!("secrets.{name}: {variable} is not set"))?,
-                ),
-                (None, None) => None,
-            };
-            if value.as_ref().is_some_and(|value| value.contains(char::REPLACEMENT_CHARACTER)) {
-                return Err(format!("secrets.{name} is not UTF-8 text; encode it, for example with base64"));
-            }
+            let value =
+                match (source.get("file").and_then(text), source.get("environment").and_then(text)) {
+                    (Some(file), _) => {
+                        let value = load::read_value(Path::new(&file));
+                        Some(value.map_err(|why| {
+                            format!("secrets.{name}: {why}; encode binary data with base64")
+                        })?)
+                    }
+                    (None, Some(variable)) => Some(
+                        project
+                            .variables
+                            .get(&variable)
+                            .ok_or(format!("secrets.{name}: {variable} is not set"))?,
+                    ),
+                    (None, None) => None,
+                };
+
             declared.extend(secret_name(&name).map(|name| (name, value)));
         }
         Ok(Self { project: project.name.clone(), declared, values: Vec::new() })

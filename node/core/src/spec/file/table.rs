@@ -254,30 +254,8 @@ fn unknown(kind: &str, of: &str, found: &str, known: &[&str]) -> String {
 pub fn nearest_known_key<'a>(unknown: &str, known: &[&'a str]) -> Option<&'a str> {
     let allowed = (unknown.chars().count() / 3).max(1);
     let unknown = unknown.to_lowercase();
-    let near = known.iter().map(|key| (distance(&unknown, key), *key)).min()?;
+    let near = known.iter().map(|key| (strsim::osa_distance(&unknown, key), *key)).min()?;
     (near.0 <= allowed).then_some(near.1)
-}
-
-/// How many letters must be added, removed, changed or swapped with their neighbour.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut before_last: Vec<usize> = Vec::new();
-    let mut last: Vec<usize> = (0..=b.len()).collect();
-    let mut previous = None;
-    for (i, x) in a.chars().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, y) in b.iter().enumerate() {
-            let changed = last[j] + usize::from(x != *y);
-            let mut best = changed.min(last[j + 1] + 1).min(row[j] + 1);
-            if j > 0 && previous == Some(*y) && b[j - 1] == x {
-                best = best.min(before_last[j - 1] + 1);
-            }
-            row.push(best);
-        }
-        before_last = std::mem::replace(&mut last, row);
-        previous = Some(x);
-    }
-    last.last().copied().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -293,14 +271,5 @@ mod tests {
         assert_eq!(nearest_known_key("TIMEOUT", &known), Some("timeout"));
         assert_eq!(nearest_known_key("colour", &known), None);
         assert_eq!(nearest_known_key("x", &[]), None);
-    }
-
-    #[test]
-    fn edit_distances_are_correct() {
-        for (a, b, expected) in
-            [("", "", 0), ("", "ab", 2), ("ab", "", 2), ("ab", "ba", 1), ("kitten", "sitting", 3)]
-        {
-            assert_eq!(distance(a, b), expected, "{a} {b}");
-        }
     }
 }

@@ -11,6 +11,7 @@ use super::target::Visitor;
 const HTTP_HEAD_BYTES: usize = 16 << 10;
 /// The most interim responses that are skipped.
 const MAX_INTERIM_RESPONSES: usize = 16;
+const MAX_HEADERS: usize = 256;
 const HTTP_PORT: u16 = 80;
 const TOO_MANY_REQUESTS: u16 = 429;
 
@@ -93,75 +94,80 @@ async fn get(url: &str, visitor: Option<&Visitor>, needs_location: bool) -> Resu
         target.path
     );
 
-    let head = read_head(&target, &request, needs_location).await?;
-    let status = status_of(&head).ok_or_else(|| {
-        // The proxy of a container engine accepts a connection before it finds that nothing listens.
-        let cause = if head.is_empty() { Cause::NoListener } else { Cause::Other };
-        Failure { why: "the response is not HTTP".to_owned(), cause }
-    })?;
-
-    let location = if (300..400).contains(&status) { location_of(&head) } else { None };
-    Ok(Response { status, location })
-}
-
-/// Returns the status line of the final response, and with `needs_location` the whole head of a redirect.
-async fn read_head(target: &HttpTarget<'_>, request: &str, needs_location: bool) -> std::io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect((target.host, target.port)).await?;
     stream.write_all(request.as_bytes()).await?;
-    let is_complete = |head: &[u8]| {
-        let is_redirect =
-            needs_location && status_of(head).is_some_and(|status| (300..400).contains(&status));
-        let needs_whole_head = is_redirect || is_interim(head);
-        head.contains(&b'\n') && (!needs_whole_head || length_of_head(head).is_some())
-    };
+    let mut bytes = Vec::with_capacity(HTTP_HEAD_BYTES);
+    let head = read_final_head(&mut stream, &mut bytes, needs_location).await?;
+    let status = head.status.ok_or_else(|| {
+        // The proxy of a container engine accepts a connection before it finds that nothing listens.
+        let cause = if bytes.is_empty() { Cause::NoListener } else { Cause::Other };
+        Failure { why: "the response is not HTTP".to_owned(), cause }
+    })?;
+    Ok(Response { status, location: head.location })
+}
 
-    let mut head = Vec::with_capacity(HTTP_HEAD_BYTES);
-    for _ in 0..MAX_INTERIM_RESPONSES {
-        while head.len() < HTTP_HEAD_BYTES && !is_complete(&head) && stream.read_buf(&mut head).await? > 0 {}
-        match length_of_head(&head) {
-            Some(length) if is_interim(&head) => drop(head.drain(..length)),
-            _ => break,
+/// Reads the status of the final response, and with `needs_location` the whole head of a redirect.
+async fn read_final_head(
+    stream: &mut TcpStream,
+    bytes: &mut Vec<u8>,
+    needs_location: bool,
+) -> std::io::Result<Head> {
+    let mut skipped = 0;
+    loop {
+        let head = Head::parse(bytes);
+        // Another response follows one such as 103 Early Hints.
+        let is_interim = matches!(head.status, Some(100 | 102..200));
+        if let Some(length) = head.length.filter(|_| is_interim && skipped < MAX_INTERIM_RESPONSES) {
+            bytes.drain(..length);
+            skipped += 1;
+            continue;
+        }
+
+        let needs_more = head.status.is_none() || is_interim || (needs_location && head.is_redirect());
+        if !(needs_more && head.is_partial)
+            || bytes.len() >= HTTP_HEAD_BYTES
+            || stream.read_buf(bytes).await? == 0
+        {
+            return Ok(head);
         }
     }
-    Ok(head)
 }
 
-/// Whether another response follows this one, such as 103 Early Hints.
-fn is_interim(head: &[u8]) -> bool {
-    matches!(status_of(head), Some(100 | 102..200))
+/// What has arrived of the head of a response. A malformed header does not invalidate the status before it.
+struct Head {
+    status: Option<u16>,
+    /// The target of a redirect whose head is complete.
+    location: Option<String>,
+    /// The length of a complete head.
+    length: Option<usize>,
+    is_partial: bool,
 }
 
-/// The length of the first head with its empty line, if that has arrived.
-fn length_of_head(bytes: &[u8]) -> Option<usize> {
-    let mut length = 0;
-    for line in bytes.split_inclusive(|byte| *byte == b'\n') {
-        length += line.len();
-        if matches!(line, b"\r\n" | b"\n") {
-            return Some(length);
+impl Head {
+    fn parse(bytes: &[u8]) -> Self {
+        let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
+        let mut response = httparse::Response::new(&mut headers);
+        let mut parser = httparse::ParserConfig::default();
+        let parsed = parser
+            .allow_multiple_spaces_in_response_status_delimiters(true)
+            .parse_response(&mut response, bytes);
+
+        let is_partial = parsed.is_ok_and(|parsed| parsed.is_partial());
+        let mut head = Self { status: response.code, location: None, length: None, is_partial };
+        if let Ok(httparse::Status::Complete(length)) = parsed {
+            head.length = Some(length);
+            let location =
+                response.headers.iter().find(|header| header.name.eq_ignore_ascii_case("location"));
+            head.location = location
+                .filter(|_| head.is_redirect())
+                .map(|header| String::from_utf8_lossy(header.value).into_owned());
         }
+        head
     }
-    None
-}
 
-/// The complete lines, without their ends.
-fn lines(head: &[u8]) -> impl Iterator<Item = &[u8]> {
-    head.split_inclusive(|byte| *byte == b'\n')
-        .filter(|line| line.ends_with(b"\n"))
-        .map(<[u8]>::trim_ascii_end)
-}
-
-fn location_of(head: &[u8]) -> Option<String> {
-    lines(head).take_while(|line| !line.is_empty()).find_map(|line| {
-        let (name, value) = std::str::from_utf8(line).ok()?.split_once(':')?;
-        name.eq_ignore_ascii_case("location").then(|| value.trim().to_owned())
-    })
-}
-
-fn status_of(head: &[u8]) -> Option<u16> {
-    let line = head.split(|byte| *byte == b'\n').next()?;
-    let mut words = std::str::from_utf8(line).ok()?.split_ascii_whitespace();
-    words.next().filter(|version| version.starts_with("HTTP/1."))?;
-    words.next()?.parse().ok()
+    fn is_redirect(&self) -> bool {
+        matches!(self.status, Some(300..400))
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -237,6 +243,7 @@ mod tests {
     async fn success_and_redirects_are_healthy_errors_are_not() {
         assert_eq!(http(&answer_once("HTTP/1.1 200 OK\r\n\r\n").await, None).await, Ok(()));
         assert_eq!(http(&answer_once("HTTP/1.0 302 Found\r\n\r\n").await, None).await, Ok(()));
+        assert_eq!(http(&answer_once("HTTP/1.1  200 OK\r\nno header\r\n\r\n").await, None).await, Ok(()));
         let refused = http(&answer_once("HTTP/1.1 503 Busy\r\n\r\n").await, None).await;
         assert_eq!(refused, Err("status 503".to_owned()));
         let nonsense = http(&answer_once("220 smtp ready\r\n").await, None).await;
@@ -291,14 +298,5 @@ mod tests {
             assert_eq!(results, expected, "{to_others}, {to_visitors}");
         }
         assert_eq!(http(&application(TO_HTTPS, "500 Error").await, None).await, Ok(()));
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn a_location_is_found_only_in_a_complete_line_of_the_head(text in "(HTTP/1.1 301|Location|:| |x|é|\r|\n){0,20}") {
-            let (head, _) = text.rsplit_once('\n').unwrap_or_default();
-            proptest::prop_assert!(location_of(text.as_bytes()).is_none() || head.contains("Location:"));
-            proptest::prop_assert_eq!(location_of(format!("\r\n{text}").as_bytes()), None);
-        }
     }
 }

@@ -214,12 +214,8 @@ groups:
         annotations:
           summary: "{{ $labels.service }} has unhealthy instances"
       - alert: MusterLeaseShort
-        # Less than 30 % of a lease remains. Older agents do not report the duration; it then counts as 1 s.
-        expr: >-
-          min by (cluster) (
-          muster_lease_headroom_min_seconds < 0.3 * muster_lease_duration_seconds
-          or (muster_lease_headroom_min_seconds < 0.3 unless muster_lease_duration_seconds)
-          )
+        # Less than 30 % of a lease remains.
+        expr: min by (cluster) (muster_lease_headroom_min_seconds < 0.3 * muster_lease_duration_seconds)
         for: 30s
         labels: { severity: warning }
         annotations:

@@ -13,6 +13,8 @@ mod audit;
 mod bearer;
 #[path = "api/calls.rs"]
 mod calls;
+#[path = "api/decisions.rs"]
+mod decisions;
 #[path = "api/events.rs"]
 mod events;
 #[path = "api/hostile.rs"]
@@ -84,43 +86,6 @@ async fn status_and_raft_are_linearizable_and_complete() {
 }
 
 #[tokio::test]
-async fn a_client_without_labels_prunes_no_labelled_service() {
-    let solo = Solo::start().await;
-    levels::raise(&solo).await;
-    let apply = async |client, services, if_revision| {
-        let request = Some(v1::RequestId { client, seq: 1 });
-        solo.cluster()
-            .apply(v1::ApplyRequest { request, services, if_revision, dry_run: false, replace_data: false })
-            .await
-            .unwrap()
-    };
-    let remove = async |client, seq, service: &str| {
-        let (request, act) = (Some(v1::RequestId { client, seq }), Some(ServiceAct::Remove(true)));
-        let request = v1::ActOnServiceRequest {
-            request,
-            service: service.to_owned(),
-            act,
-            conditions: None,
-            replace_data: false,
-        };
-        solo.cluster().act_on_service(request).await.map(drop).map_err(|status| meta(&status, "muster-code"))
-    };
-    let labelled = |name| v1::ServiceSpec {
-        labels: [("owner".into(), "shop".into())].into(),
-        ..exec_service(name, &[])
-    };
-    apply(1, vec![labelled("first"), labelled("second"), exec_service("plain", &[])], None).await;
-
-    let revision = apply(2, vec![exec_service("own", &[])], None).await.into_inner().revision;
-    assert_eq!(remove(2, 2, "plain").await, Ok(()));
-    assert_eq!(remove(2, 3, "first").await, Err("MU1088".to_owned()));
-    assert_eq!(remove(3, 1, "first").await, Ok(()), "service remove");
-    apply(4, vec![exec_service("own", &[])], Some(revision)).await;
-    assert_eq!(remove(4, 2, "second").await, Ok(()), "--prune with a negative selector");
-    solo.stop().await;
-}
-
-#[tokio::test]
 async fn a_service_is_declared_planned_explained_and_removed() {
     let solo = Solo::start().await;
     let mut api = solo.cluster();
@@ -168,35 +133,29 @@ async fn a_service_is_declared_planned_explained_and_removed() {
 
 #[tokio::test]
 async fn a_delayed_copy_of_an_unchanged_apply_does_not_overwrite_a_newer_one() {
-    for has_small_entries in [false, true] {
-        let solo = Solo::start().await;
-        if has_small_entries {
-            levels::raise(&solo).await;
-        }
-        let mut api = solo.cluster();
-        let apply = |client, priority| {
-            let service = v1::ServiceSpec { priority, ..exec_service("db", &[]) };
-            let request = Some(v1::RequestId { client, seq: 1 });
-            v1::ApplyRequest { request, services: vec![service], ..Default::default() }
-        };
-        let first = api.apply(apply(1, 5)).await.unwrap().into_inner();
-        assert_eq!(api.apply(apply(1, 5)).await.unwrap().into_inner().services, first.services);
-        let unchanged = api.apply(apply(2, 5)).await.unwrap().into_inner();
-        assert_eq!(unchanged.services[0].what, i32::from(v1::declared_service::What::Unchanged));
-        api.apply(apply(3, 9)).await.unwrap();
-        assert_eq!(api.apply(apply(2, 5)).await.unwrap().into_inner(), unchanged);
-        assert_eq!(solo.state().services.values().next().unwrap().spec.priority, 9);
-        // The revision is checked even if the spec is unchanged.
-        let outdated = v1::ApplyRequest { if_revision: Some(1), ..apply(4, 9) };
-        assert_eq!(meta(&api.apply(outdated).await.unwrap_err(), "muster-code"), "MU1021");
-        solo.stop().await;
-    }
+    let solo = Solo::start().await;
+    let mut api = solo.cluster();
+    let apply = |client, priority| {
+        let service = v1::ServiceSpec { priority, ..exec_service("db", &[]) };
+        let request = Some(v1::RequestId { client, seq: 1 });
+        v1::ApplyRequest { request, services: vec![service], ..Default::default() }
+    };
+    let first = api.apply(apply(1, 5)).await.unwrap().into_inner();
+    assert_eq!(api.apply(apply(1, 5)).await.unwrap().into_inner().services, first.services);
+    let unchanged = api.apply(apply(2, 5)).await.unwrap().into_inner();
+    assert_eq!(unchanged.services[0].what, i32::from(v1::declared_service::What::Unchanged));
+    api.apply(apply(3, 9)).await.unwrap();
+    assert_eq!(api.apply(apply(2, 5)).await.unwrap().into_inner(), unchanged);
+    assert_eq!(solo.state().services.values().next().unwrap().spec.priority, 9);
+    // The revision is checked even if the spec is unchanged.
+    let outdated = v1::ApplyRequest { if_revision: Some(1), ..apply(4, 9) };
+    assert_eq!(meta(&api.apply(outdated).await.unwrap_err(), "muster-code"), "MU1021");
+    solo.stop().await;
 }
 
 #[tokio::test]
 async fn an_unchanged_apply_does_not_repeat_the_spec_in_the_log() {
     let solo = Solo::start().await;
-    levels::raise(&solo).await;
     let mut service = exec_service("db", &[]);
     let Some(v1::task_spec::Driver::Exec(exec)) = &mut service.tasks[0].driver else { panic!("it is exec") };
     exec.env.insert("LARGE".to_owned(), "x".repeat(20_000));
@@ -232,6 +191,7 @@ async fn hosts_join_with_tokens_and_are_removed_when_gone() {
         name: name.to_owned(),
         description: Some(v1::NodeDescription {
             addresses: vec!["127.0.0.1:1".into()],
+            feature_highest: muster_core::state::features::HIGHEST,
             ..Default::default()
         }),
         role: v1::Role::Worker.into(),
@@ -329,7 +289,7 @@ async fn set_timing_accepts_only_feasible_values() {
     assert_eq!(meta(&api.set_timing(set(&hasty)).await.unwrap_err(), "muster-code"), "MU1028");
     for changes in [true, false] {
         let reply = api.set_timing(set(&Timing::WAN)).await.unwrap().into_inner();
-        assert_eq!((reply.changed, reply.warnings.len()), (changes, usize::from(changes)));
+        assert_eq!((reply.changed, reply.warnings.len()), (changes, 0));
     }
     assert_eq!(solo.handles.published.state.borrow().cluster.as_ref().unwrap().timing, Timing::WAN);
     solo.stop().await;

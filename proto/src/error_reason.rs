@@ -32,24 +32,8 @@ impl ErrorReason {
     /// The reason of an error, if it has one that this version knows.
     #[must_use]
     pub fn of(status: &Status) -> Option<Self> {
-        match status.metadata().get(REASON_KEY) {
-            Some(value) => Self::ALL.into_iter().find(|reason| value == reason.as_str()),
-            None => Self::of_old_message(status.message()),
-        }
-    }
-
-    /// Agents up to 0.5.0 mark the first two errors only by their text, and those up to 0.2.0 also the third. These are copies of
-    /// their words, and must not follow a rewording.
-    fn of_old_message(message: &str) -> Option<Self> {
-        if message.starts_with("there is no method ") {
-            Some(Self::UnknownMethod)
-        } else if message.starts_with("permission denied for ") {
-            Some(Self::NotAllowed)
-        } else if message.ends_with("it was removed from the cluster") {
-            Some(Self::NodeRemoved)
-        } else {
-            None
-        }
+        let value = status.metadata().get(REASON_KEY)?;
+        Self::ALL.into_iter().find(|reason| value == reason.as_str())
     }
 }
 
@@ -71,20 +55,5 @@ mod tests {
             assert_eq!(reason_of("reworded", Some(reason.as_str())), Some(reason));
         }
         assert_eq!(reason_of("there is no method /a", Some("a-later-reason")), None);
-    }
-
-    #[test]
-    fn errors_of_older_agents_are_recognised_by_their_message() {
-        for (message, reason) in [
-            ("there is no method /muster.v1.Cluster/Pause", Some(ErrorReason::UnknownMethod)),
-            (
-                "permission denied for user bob: this operation requires the role admin",
-                Some(ErrorReason::NotAllowed),
-            ),
-            ("node #7 is not let in: it was removed from the cluster", Some(ErrorReason::NodeRemoved)),
-            ("there is no node n9", None),
-        ] {
-            assert_eq!(reason_of(message, None), reason, "{message}");
-        }
     }
 }

@@ -14,7 +14,7 @@ const UNCERTAIN_CODES: [&str; 5] = ["MU2001", "MU2002", "MU2010", "MU2011", "MU2
 
 /// Whether the attempt that failed with `status` may have reached the log.
 ///
-/// Without [`OUTCOME_KEY`], which older agents and broken connections do not supply, the error code decides.
+/// Without [`OUTCOME_KEY`], which a broken connection does not supply, the error code decides.
 #[must_use]
 pub fn may_be_applied(status: &Status) -> bool {
     let text = |key| status.metadata().get(key).and_then(|value| value.to_str().ok());

@@ -71,22 +71,13 @@ def newest_release() -> str:
     return list(RELEASES.values())[-1]
 
 
-def released_program(name: str, commit: str | None = None) -> Path:
-    """Returns a program of a release, by default of the newest."""
+def released_program(name: str) -> Path:
+    """Returns a program of the newest release."""
     directory = REPOSITORY / os.environ.get("MUSTER_RELEASED", "/var/tmp/muster-releases")
-    path = (directory / (commit or newest_release()) / name).resolve()
+    path = (directory / newest_release() / name).resolve()
     if not path.exists():
         missing(f"{path} does not exist: run .ci/releases, or set MUSTER_RELEASED")
-    _demote_spinning_inits()
     return path
-
-
-@functools.cache
-def _demote_spinning_inits() -> subprocess.Popen[bytes]:
-    """Starts the program that keeps released inits from hanging the machine. It exits with this process."""
-    program = Path(__file__).with_name("demote_released.py")
-    silent = subprocess.DEVNULL
-    return subprocess.Popen([sys.executable, program], stdin=silent, stdout=silent, stderr=silent)
 
 
 def wait_for(condition: Callable[[], T | None], what: str, timeout: float = TIMEOUT, interval: float = 0.0) -> T:

@@ -8,14 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster import Cluster, run, service_file
+from cluster import run
 from compatibility import interfaces
 from compatibility.comparison import differences
 from compatibility.listed import complaints
 from compatibility.pair import started
 from compatibility.scenario import STATES
 from postgres_disks import BIN as POSTGRES_BIN
-from support import BIN_DIR, RELEASES, binary, released_program, require_tool, wait_for
+from support import binary, released_program, require_tool
 
 
 @pytest.fixture(scope="module")
@@ -68,28 +68,3 @@ def test_state(pair, state):
 def test_problems_of_the_machine_have_not_hidden_every_verdict(pair):
     """The verdict of `check` is not compared during such a problem, so this version must not report one by mistake."""
     assert set(pair.disturbances) != {(False, True)}, "only this version reports a problem of the machine"
-
-
-def test_an_unfinished_upgrade_is_reported():
-    """0.3.0 is the last release without access logs and voter processes."""
-    with Cluster(nodes=2, bin_dir=released_program("muster", RELEASES["0.3.0"]).parent) as cluster:
-        voter, other = cluster.nodes
-        cluster.apply(service_file("web"))
-        cluster.bin_dir = BIN_DIR
-
-        def guard_problems():
-            health = cluster.ctl("status", node=voter)["cluster"]["health"]
-            return [it["message"] for it in health if (it["kind"], it["node"]) == ("voter_process", voter.name)]
-
-        # The release ignores this option, first as the contacted agent and then as an ingress node.
-        for node in (voter, other):
-            refused = cluster.run("service", "logs", "web", "--access", node=voter, check=False)
-            assert "MU1035" in refused.stderr
-            node.kill_agent()
-            node.start()
-
-        [message] = wait_for(guard_problems, "the old guard to be reported")
-        assert "systemctl reload muster-guard" in message
-        voter.run(binary("muster"), "guard", "--upgrade", "--run-dir", voter.socket.parent)
-        wait_for(lambda: not guard_problems(), "the voter process to start")
-        assert "\nmuster_voter_process 1" in voter.get("/metrics")

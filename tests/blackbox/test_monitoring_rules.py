@@ -151,7 +151,6 @@ CASES = [
     ),
     service("MusterServiceUnhealthy", "service_healthy", 2),
     Case("MusterLeaseShort", {LEASE: 5, HEADROOM: 1}, seen_by="one"),
-    Case("MusterLeaseShort", {LEASE: None, HEADROOM: 0.2}, seen_by="one"),
     Case(None, {LEASE: 0.25, HEADROOM: 0.22}, seen_by="one"),
     Case("MusterFollowerBehind", {"muster_raft_applied_index": 900}, AGENT, "one"),
     Case("MusterForeignDatagrams", {"muster_heartbeats_rejected_total": GROWING}, AGENT, "one"),

@@ -61,7 +61,7 @@ def versions(operator):
 
 def test_an_upgrade_stops_at_a_failure_continues_and_refuses_a_downgrade(tmp_path):
     released = released_program("muster").parent
-    old, new = light_package(tmp_path / "old", released), light_package(tmp_path / "new", BIN_DIR, feature_level=19)
+    old, new = light_package(tmp_path / "old", released), light_package(tmp_path / "new", BIN_DIR, feature_level=20)
     both = leader, worker = list(ADDRESSES.values())[:2]
     setup = ["setup", *both, "--package"]
     with light_hosts(bare=True) as operator:

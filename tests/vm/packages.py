@@ -7,17 +7,16 @@ import tempfile
 from pathlib import Path
 
 from image import CACHE
-from support import RELEASES, REPOSITORY, binary, released_program
+from support import REPOSITORY, binary, newest_release, released_program
 
-# The newest release with a lower feature level.
-RELEASE = RELEASES["0.5.0"]
+RELEASE = newest_release()
 
 
 def old_package() -> Path:
     """Returns the previous release's package, built by that commit's scripts."""
     package = CACHE / f"muster-{RELEASE}.deb"
     if not package.exists():
-        variables = {**os.environ, "BINARIES": str(released_program("muster", RELEASE).parent)}
+        variables = {**os.environ, "BINARIES": str(released_program("muster").parent)}
         CACHE.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=CACHE) as source:
             archive = subprocess.check_output(["git", "-C", REPOSITORY, "archive", RELEASE])

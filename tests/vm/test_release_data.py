@@ -227,19 +227,6 @@ def enable_backups(cluster, store):
     first.run(shlex.join(command), timeout=STEP_LIMIT)
 
 
-def wait_for_confirmed_commits(cluster, services):
-    """The upgrade makes the commits of a database that has grown wait for a standby."""
-
-    def is_confirmed(name):
-        [status] = [each for each in cluster.ctl("status")["services"] if each["name"] == name]
-        return status["replication"]["confirmed_by"] == 1
-
-    for service in services:
-        if isinstance(service, Postgres):
-            wait_for(lambda name=service.name: is_confirmed(name), "commits that wait for a standby")
-    cluster.wait_healthy()
-
-
 def crash_the_primaries(cluster, load):
     victim = cluster.guests[-1]
     for volumes in cluster.ctl("volume", "list")["volume_sets"]:
@@ -302,8 +289,6 @@ def test_the_data_of_the_previous_release_is_upgraded_and_restored(cluster, tmp_
 
             with load.step("the upgrade") as upgrade_failures:
                 operate(operator, "setup", *(guest.ip for guest in cluster.guests), "--package", package, "--upgrade")
-            with load.step("the change of confirmed_by") as change_failures:
-                wait_for_confirmed_commits(cluster, services)
             crash_the_primaries(cluster, load)
 
         for service in services:
@@ -311,4 +296,4 @@ def test_the_data_of_the_previous_release_is_upgraded_and_restored(cluster, tmp_
         wait_for_tested_backups(operator, *(service.name for service in services))
         cluster.wait_healthy()
     # This comes last, so that such a run still prints all figures.
-    assert not upgrade_failures + change_failures
+    assert not upgrade_failures

@@ -371,16 +371,7 @@ impl Client {
         // The agent should stop processing the request once the client has given up.
         let timeout = self.deadline.saturating_duration_since(Instant::now()) + PAUSE_LONGEST;
         let is_fair = Instant::now() + FAIR_TRY <= self.deadline;
-        // An agent that calls itself has this version, and a scoped token may not query its feature level.
-        let has_conditions =
-            self.conditions.is_some() && self.writes.get() == WriteState::Sent && self.in_process.is_none();
-        let calls = async move {
-            if has_conditions {
-                conditions::check_agent(&mut grpc.clone()).await?;
-            }
-            attempt(grpc, timeout).await
-        };
-        let result = timeout_at(self.deadline, calls).await;
+        let result = timeout_at(self.deadline, attempt(grpc, timeout)).await;
         self.in_doubt |= result.is_err();
         match result {
             Err(_) if is_fair => Err(Try::Final(self.no_answer())),
@@ -592,8 +583,11 @@ mod tests {
 
     #[test]
     fn an_agent_that_lacks_the_method_needs_an_upgrade() {
-        let failure =
-            failure_from_status(&Status::invalid_argument("there is no method /muster.v1.Cluster/Pause"));
+        let mut status = Status::invalid_argument("there is no method /muster.v1.Cluster/Pause");
+        status
+            .metadata_mut()
+            .insert(muster_proto::error_reason::REASON_KEY, "unknown-method".parse().unwrap());
+        let failure = failure_from_status(&status);
         assert_eq!((failure.code(), failure.exit()), ("MU1035", Exit::Refused));
         assert!(failure.hint().is_some_and(|hint| hint.starts_with("finish the upgrade")));
     }

@@ -79,7 +79,7 @@ fn unit_becomes_a_service_with_notes_on_lost_settings() {
 fn variables_that_only_the_host_knows_are_left_to_a_shell() {
     let text = "[Service]\nEnvironmentFile=-/etc/default/ssh\nExecStart=/usr/sbin/sshd -D $SSHD_OPTS --name=${NAME}x 'it''s'\n";
     let (printed, spec) = of_unit("ssh.service", text);
-    let line = r#"set -f; exec /usr/sbin/sshd -D $SSHD_OPTS --name="${NAME}"x its"#;
+    let line = r#"set -f; exec /usr/sbin/sshd -D $SSHD_OPTS '--name='"${NAME}"x its"#;
     assert_eq!(command(&spec), ["/bin/sh", "-c", line]);
     assert!(printed.contains("env_file = \"-/etc/default/ssh\""), "{printed}");
 }

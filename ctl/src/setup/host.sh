@@ -39,6 +39,12 @@ muster_processes() {
     for unit in muster.service muster-guard.service; do runs_installed $unit || true; done
 }
 
+# Prints 'init=INSTANCE TASK' and 'reap=INSTANCE TASK' for these helpers of the guard. Any process can choose such a title.
+task_helpers() {
+    grep -ahzE '^muster: (init|reap) ' /proc/[0-9]*/cmdline 2>/dev/null | tr '\n\0' ' \n' |
+        sed -nE 's|^muster: ([a-z]+) ([a-z0-9._/-]+ [^ ]+)$|\1=\2|p'
+}
+
 upgrade_status() { muster_processes; cluster_status; }
 
 # unit_states UNIT...
@@ -111,6 +117,7 @@ compare_package() (
     dpkg-deb --field "$head" Muster-Feature-Level | each package_level
     command -v muster | each muster_path
     muster_processes
+    task_helpers
     # shellcheck disable=SC2016
     dpkg-query -W -f 'host_level=${Muster-Feature-Level}\n' muster 2>/dev/null || true
     installed=$(packaged_version)

@@ -33,7 +33,6 @@ pub struct Comparison<'a> {
 
 impl<'a> Comparison<'a> {
     pub fn of(facts: &'a Facts) -> Option<Self> {
-        // The packages of 0.4.0 and older have no level.
         let level = |key| facts.one(key).and_then(|it| it.parse::<u32>().ok());
         let relation = match facts.one("package_order")? {
             "lt" => Relation::Older,

@@ -1,5 +1,6 @@
 //! `--upgrade`: selects and orders the members to upgrade. `verification` checks the cluster after each of them.
 
+mod age;
 mod verification;
 
 use muster_commands::failure::Failure;
@@ -33,6 +34,11 @@ pub fn plan(plan: &mut Plan, request: &Request, hosts: &[Host]) {
                 continue;
             }
         };
+        let obstacles = age::obstacles(&host.facts, cluster.as_ref());
+        if package.is_some() && !obstacles.is_empty() {
+            plan.refuse(host, &obstacles);
+            continue;
+        }
         let name = host.node_name();
         let is_up = match &cluster {
             Some(cluster) => cluster.node(&name).is_some_and(Node::is_up),

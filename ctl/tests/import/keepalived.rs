@@ -174,7 +174,7 @@ fn errors_name_the_line_and_the_cause() {
         (&format!("$V0={}\n{doubling}$V40", "x".repeat(999)), "expands to more than 16 MiB"),
         (&"a {\n".repeat(99), "nested more than 16 deep"),
         (&"#".repeat((16 << 20) + 1), "larger than 16 MiB"),
-        ("abc\0", "not text"),
+        ("abc\0", "line 1: has a NUL character"),
         (
             "virtual_server 10.0.0.50 80 {\n lb_algo rr\n}",
             "virtual_server 10.0.0.50 80 { lb_algo rr }: Muster does not",

@@ -114,7 +114,7 @@ fn locations_become_requirements_and_preferences() {
     );
     assert_eq!(["a", "c"].map(|name| imported.service(name)["failback"].as_str()), [Some("auto"), None]);
     assert_eq!(imported.service("c")["placement"]["require"], json!(null));
-    imported.assert_comments(&["musterctl node label n1 site=a", "attribute=pingd"]);
+    imported.assert_comments(&["musterctl node label n1 'site=a'", "attribute=pingd"]);
 
     let opt_in = import("symmetric-cluster=false", &dummies("a z"), constraints);
     assert_eq!(opt_in.service("a")["placement"]["require"], json!(["node != n3", "node in (n1, n2)"]));
@@ -193,7 +193,7 @@ fn fence_devices_become_commands_and_passwords_are_not_printed() {
     assert!(!imported.text.contains("hunter2"), "{}", imported.text);
     assert_eq!(names(&imported.file["service"]), ["web"]);
     imported.assert_comments(&[
-        "fence add pdu --agent fence_apc --node n1=1 --node n2=2 --param 'ip=$(reboot)' --secret passwd=pdu-passwd",
+        "fence add pdu --agent fence_apc --node 'n1=1' --node 'n2=2' --param 'ip=$(reboot)' --secret 'passwd=pdu-passwd'",
         "type=external/ipmi",
         "the parameter test_passwd is omitted",
     ]);

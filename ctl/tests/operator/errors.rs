@@ -267,10 +267,10 @@ fn the_last_answer_is_reported_if_the_time_ends_during_a_reconnect() {
 fn a_spec_is_not_sent_to_an_agent_that_would_drop_a_key() {
     let (fake, folder) = (Fake::start(), tempfile::tempdir().unwrap());
     let path = folder.path().join("db.toml").display().to_string();
-    let file = "[[service]]\nname = \"db\"\n[[service.task]]\nname = \"main\"\nrequires_path = \"/srv/db\"\n\
-                [service.task.exec]\ncommand = [\"/bin/true\"]\n";
+    let file = "[[service]]\nname = \"db\"\nplacement.portable_data = [\"db\"]\n[[service.task]]\nname = \"main\"\n\
+                [service.task.exec]\nstate_directory = \"db\"\ncommand = [\"/bin/true\"]\n";
     std::fs::write(&path, file).unwrap();
-    fake.scene().feature_level = Some(2);
+    fake.scene().feature_level = Some(muster_core::state::features::PREVIOUS);
     let ended = fake.ctl(&["service", "apply", "-f", &path, "-o", "json"]).expect(107);
     assert_eq!(ended.error()["code"], "MU1035");
     assert!(fake.scene().writes.is_empty());

@@ -1,4 +1,4 @@
-//! Cursors of events. The fake agent ignores `after_seq`, as older agents do.
+//! Cursors of events.
 
 use std::io::{BufRead, BufReader};
 

@@ -430,7 +430,9 @@ fn explain_lists_the_verdict_of_each_node() {
         reasons: reasons.iter().map(|r| (*r).to_owned()).collect(),
         score: 12,
         scores: vec!["stays where it is +10".into(), "room +2".into()],
-        factors: Vec::new(),
+        factors: [("stays where it is", 10), ("room", 2)]
+            .map(|(reason, points)| pb::ScoreFactor { reason: reason.into(), points })
+            .into(),
     };
     fake.scene().plan = pb::PlanReply {
         items: vec![pb::PlanItem {

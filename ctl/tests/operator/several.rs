@@ -135,7 +135,7 @@ fn events_are_those_of_several_services_or_nodes() {
         node: node.into(),
         ..Default::default()
     };
-    // This agent returns all events, as older ones do.
+
     fake.scene().events = vec![event(1, "web", "n1"), event(2, "db", "n2"), event(3, "other", "n1")];
     let revisions = |arguments: &[&str]| {
         let line: Vec<&str> = ["events", "-o", "name"].iter().chain(arguments).copied().collect();
@@ -146,7 +146,7 @@ fn events_are_those_of_several_services_or_nodes() {
     fake.ctl(&["events", "--service", "web"]).expect(0);
     let scene = fake.scene();
     assert_eq!(scene.watched[0].services, ["web", "db"]);
-    assert_eq!((scene.watched[2].service.as_deref(), scene.watched[2].services.len()), (Some("web"), 0));
+    assert_eq!(scene.watched[2].services, ["web"]);
 }
 
 #[test]

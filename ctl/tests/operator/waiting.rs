@@ -191,7 +191,8 @@ fn following_resumes_where_it_broke_off_and_ends_with_ctrl_c() {
     };
     assert_eq!([next(), next()], [(5, 0), (6, 0)]);
     assert_eq!([next(), next()], [(6, 1), (7, 0)]);
-    assert_eq!(fake.scene().watched[1].since_revision, 5);
+    let resumed = fake.scene().watched[1].clone();
+    assert_eq!((resumed.since_revision, resumed.after_seq), (6, Some(0)));
     interrupt(&child);
     assert_eq!(child.wait().unwrap().code(), Some(130));
     let mut rest = String::new();

@@ -38,7 +38,7 @@ mod planner;
 mod plans;
 mod probes;
 mod promotion;
-mod pruning;
+
 mod quorum;
 mod recoveries;
 mod removal;
@@ -108,7 +108,6 @@ pub(crate) struct Operations {
     restore_wait: restore::LeaseWait,
     /// Coalesces the calls to all nodes while this node is the coordinator of connection draining.
     routing_rounds: muster_cluster::routers::Rounds,
-    unlabelled_clients: pruning::UnlabelledClients,
 }
 
 impl Operations {
@@ -127,7 +126,6 @@ impl Operations {
             voter_probe,
             restore_wait,
             routing_rounds,
-            unlabelled_clients: pruning::UnlabelledClients::default(),
         }
     }
 

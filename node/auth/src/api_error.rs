@@ -49,7 +49,7 @@ pub enum ApiError {
     /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// This version does not have the gRPC method. It shares the code of [`Self::Invalid`]. Clients of 0.5.0 and older match the text.
+    /// This version does not have the gRPC method. It shares the code of [`Self::Invalid`].
     #[error("there is no method {0}")]
     UnknownMethod(String),
     /// The service spec needs a feature that all agents now support, but whose feature level is not active yet.
@@ -115,7 +115,7 @@ pub enum ApiError {
     /// Another agent could not be reached.
     #[error("node {node} could not be reached: {why}")]
     Unreachable { node: String, why: String },
-    /// The caller may not do this. Clients of 0.5.0 and older match the beginning of the text.
+    /// The caller may not do this.
     #[error("permission denied for {caller}: this operation requires {needs}")]
     NotAllowed {
         /// The caller.
@@ -456,12 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_is_recognised_across_versions() {
-        let released = |why| Status::permission_denied(format!("node #7 is not let in: {why}"));
-        assert!(is_node_removed(&released("it was removed from the cluster")));
-        assert!(!is_node_removed(&released("its certificate was revoked")));
-
-        // Released programs and scripts rely on these.
+    fn a_removed_node_keeps_its_code_and_exit_status() {
         let status = Status::from(ApiError::NodeRemoved(NodeId(7)));
         assert!(status.message().ends_with("it was removed from the cluster"));
         assert_eq!(status.code(), Code::PermissionDenied);

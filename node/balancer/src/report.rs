@@ -67,9 +67,6 @@ pub struct InstanceReport {
     /// The result of its first requests, if it [is unproven](crate::table::Backend::is_unproven).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proof: Option<Proof>,
-    /// Unused. An agent of 0.5.0 rejects a report without this field.
-    #[serde(default)]
-    pub suspect_errors: u64,
 }
 
 /// The result of a new instance's first requests.

@@ -37,8 +37,8 @@ pub struct StartOrder {
     pub session: SessionId,
     /// The task sees it as `MUSTER_NODE`.
     pub node: NodeName,
-    /// The cluster in the name of its runner's socket; `None` while an agent of an older version could adopt the task.
-    pub socket_cluster: Option<ClusterId>,
+    /// It is part of the name of the runner's socket.
+    pub cluster: ClusterId,
     /// How the task is bound to the lease.
     pub binding: Binding,
     /// Whether a task that is not exclusive is killed too when the lease expires.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use muster_core::audit::Actor;
-use muster_core::command::{Command, Proposal};
+use muster_core::command::{Command, NewCertificate, Proposal};
 use muster_core::id::{NodeId, RequestId};
 use muster_core::refusal::Refusal;
 use muster_core::state::State;
@@ -104,10 +104,33 @@ impl Proposer {
         command: Command,
         timeout: Duration,
     ) -> Result<Reply, SubmitError> {
+        if self.must_wait(&command) {
+            self.state.borrow().require_upgraded().map_err(SubmitError::Refused)?;
+        }
         let own = (request.client == 0).then(|| self.request_ids.take());
         let request = own.as_ref().map_or(request, HeldRequestId::id);
         let proposal = Proposal { stamp: Timestamp(0), request, actor: actor.clone(), command };
         self.submit_encoded(&muster_wire::encode_proposal(&proposal), timeout).await
+    }
+
+    /// Whether the state is too old for this command. Only the commands with which an agent registers precede the raise.
+    fn must_wait(&self, command: &Command) -> bool {
+        let registers = matches!(
+            command,
+            Command::DescribeNode { .. }
+                | Command::VoterUp { .. }
+                | Command::IssueCertificate(NewCertificate::Node { .. })
+        );
+        !registers && self.state.borrow().awaits_raise()
+    }
+
+    async fn wait_for_raise(&self) -> Result<(), SubmitError> {
+        let mut state = self.state.clone();
+        let raised = async { state.wait_for(|state| !state.awaits_raise()).await.is_ok() };
+        if tokio::time::timeout(SUBMIT_TIMEOUT, raised).await == Ok(true) {
+            return Ok(());
+        }
+        Err(SubmitError::Unavailable("the feature level of this release is not active yet".to_owned()))
     }
 
     async fn submit_encoded(&self, encoded: &Bytes, timeout: Duration) -> Result<Reply, SubmitError> {
@@ -203,9 +226,15 @@ fn stamped(encoded: &Bytes, stamp: Timestamp) -> Bytes {
 
 impl Submit for Proposer {
     fn submit(&self, command: Command) -> BoxFuture<'_, Result<Reply, SubmitError>> {
+        let must_wait = self.must_wait(&command);
         let actor = self.actor.clone();
         let proposal = Proposal { stamp: Timestamp(0), request: RequestId::default(), actor, command };
         let encoded = muster_wire::encode_proposal(&proposal);
-        Box::pin(async move { self.submit_encoded(&encoded, SUBMIT_TIMEOUT).await })
+        Box::pin(async move {
+            if must_wait {
+                self.wait_for_raise().await?;
+            }
+            self.submit_encoded(&encoded, SUBMIT_TIMEOUT).await
+        })
     }
 }

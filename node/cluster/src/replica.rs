@@ -55,6 +55,8 @@ pub struct NodeReplica {
     entries: Entries,
     lease_voter: LeaseVoter,
     history: History,
+    /// Set by a raise of the feature level. After a snapshot, no start needs the rules of the entries before it.
+    wants_snapshot: bool,
 }
 
 impl NodeReplica {
@@ -84,6 +86,7 @@ impl NodeReplica {
                 entries,
                 lease_voter,
                 history,
+                wants_snapshot: false,
             },
             published,
         )
@@ -102,6 +105,7 @@ impl NodeReplica {
             entries: self.entries.clone(),
             lease_voter,
             history: self.history.clone(),
+            wants_snapshot: false,
         }
     }
 
@@ -266,8 +270,16 @@ fn follow_membership(configs: &[BTreeSet<NodeId>], standbys: &BTreeSet<NodeId>) 
 
 impl Replica for NodeReplica {
     fn apply(&mut self, at: Position, payload: Bytes) -> Result<Option<Reply>, FatalApply> {
+        let level = self.state.cluster.is_some().then_some(self.state.features);
         let outcome = self.apply_encoded(at.index, &payload)?;
+        // An older release could not read the snapshot, and a further raise follows.
+        let is_raised = level.is_some_and(|level| level < self.state.features);
+        self.wants_snapshot |= is_raised && !self.state.awaits_raise();
         Ok(Some(Arc::new(outcome.reply)))
+    }
+
+    fn take_snapshot_request(&mut self) -> bool {
+        std::mem::take(&mut self.wants_snapshot)
     }
 
     fn apply_membership(&mut self, membership: &MembershipView) {

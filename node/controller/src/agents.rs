@@ -12,9 +12,9 @@ use muster_core::command::{Command, Role};
 use muster_core::detector::SessionHealth;
 use muster_core::id::{NodeId, SessionId};
 use muster_core::lease::voter::AgentHeard;
+use muster_core::state::State;
 use muster_core::state::node::{LostCause, Node};
 use muster_core::state::session::Session;
-use muster_core::state::{State, features};
 use muster_core::time::Timing;
 use tokio::time::Instant;
 
@@ -180,11 +180,6 @@ fn to_note(
     not_replicating: &BTreeSet<NodeId>,
     silent: &BTreeSet<NodeId>,
 ) -> Vec<Note> {
-    let is_understood = state.supported_features() >= features::LEVEL_2_AGENT_NOTES;
-    // Below that feature level, the state does not distinguish the two.
-    let not_replicating_note =
-        if state.has_features(features::LEVEL_5_HOST_PROBES) { Agent::NotReplicating } else { Agent::Gone };
-
     let mut notes = Vec::new();
     for session in state.live_sessions() {
         let Some(health) = healths.get(&session.id) else { continue };
@@ -193,7 +188,7 @@ fn to_note(
         }
 
         let agent = match health.agent {
-            AgentHeard::Present if not_replicating.contains(&session.node) => not_replicating_note,
+            AgentHeard::Present if not_replicating.contains(&session.node) => Agent::NotReplicating,
             // A new leader has not heard from any node yet. The previous leader's note stands until the node responds.
             AgentHeard::Present if session.agent_gone.is_some() && silent.contains(&session.node) => continue,
             AgentHeard::Present => Agent::There,
@@ -201,9 +196,7 @@ fn to_note(
             AgentHeard::Absent(_) | AgentHeard::Nothing => continue,
         };
 
-        // An existing note is always withdrawn, because an agent that does not know the command has already encountered it.
-        let may_propose = is_understood || agent == Agent::There;
-        if may_propose && agent != noted(session) {
+        if agent != noted(session) {
             notes.push((session.id, agent));
         }
     }
@@ -288,7 +281,7 @@ pub(super) mod tests {
                 name: NodeName::new(&format!("n{number}")).unwrap(),
                 role: Role::Auto,
                 description: NodeDescription {
-                    features: (1, features::LEVEL_2_AGENT_NOTES),
+                    features: (1, muster_core::state::features::HIGHEST),
                     ..NodeDescription::default()
                 },
                 labels: muster_core::spec::Labels::new(),
@@ -422,10 +415,12 @@ pub(super) mod tests {
         assert_eq!(not_replicating(1900, Some(1900)), [].into());
         let found = not_replicating(2200, Some(2200));
         assert_eq!(found, [NodeId(2)].into());
-        assert_eq!(to_note(&state, &healths, &found, &BTreeSet::new()), [(SessionId(102), Agent::Gone)]);
+        assert_eq!(
+            to_note(&state, &healths, &found, &BTreeSet::new()),
+            [(SessionId(102), Agent::NotReplicating)]
+        );
         state.sessions.get_mut(&SessionId(102)).unwrap().agent_gone = Some(Timestamp(7));
-        assert_eq!(to_note(&state, &healths, &found, &BTreeSet::new()), []);
-        state.features = features::LEVEL_5_HOST_PROBES;
+
         assert_eq!(to_note(&state, &healths, &found, &found), [(SessionId(102), Agent::NotReplicating)]);
         assert_eq!(
             to_note(&state, &healths, &not_replicating(2500, Some(100)), &BTreeSet::new()),
@@ -445,19 +440,6 @@ pub(super) mod tests {
             });
             assert_eq!(found, Some(Duration::from_millis(expected_ms)), "{timing}");
         }
-    }
-
-    #[test]
-    fn agent_absence_is_not_recorded_while_an_old_agent_remains() {
-        let (mut state, healths) = cluster(&[Some(0), Some(9), None]);
-        state.nodes.get_mut(&NodeId(3)).unwrap().description.features = (1, 1);
-        assert_eq!(to_note(&state, &healths, &BTreeSet::new(), &BTreeSet::new()), []);
-        state.sessions.get_mut(&SessionId(101)).unwrap().agent_gone = Some(Timestamp(7));
-        assert_eq!(
-            to_note(&state, &healths, &BTreeSet::new(), &BTreeSet::new()),
-            [(SessionId(101), Agent::There)],
-            "but taken back"
-        );
     }
 
     #[test]

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use muster_base::clock;
 use muster_core::command::Command;
+use muster_core::state::State;
 use muster_core::state::pause::LeaseCommand;
-use muster_core::state::{State, features};
 
 use super::{Controller, Leading, PROPOSAL_REPEAT, Proposed};
 
@@ -26,10 +26,7 @@ impl Controller {
         let is_silent = self.lease_voter.since_last_ack().is_none_or(|age| age >= limit);
         let is_awaited = state.live_sessions().all(|session| state.awaited_hosts.contains(&session.node));
 
-        if (is_silent || follows_outage)
-            && !is_awaited
-            && state.has_features(features::LEVEL_14_AWAITED_HOSTS)
-        {
+        if (is_silent || follows_outage) && !is_awaited {
             let proposal = self.propose(Proposed::AwaitHosts, Command::Lease(LeaseCommand::AwaitHosts(true)));
             // A slow commit still precedes the proposals that follow.
             let _outcome = tokio::time::timeout(PROPOSAL_REPEAT, proposal).await;

@@ -3,9 +3,9 @@
 use muster_base::clock;
 use muster_core::command::Command;
 use muster_core::id::SessionId;
+use muster_core::state::State;
 use muster_core::state::pause::LeaseCommand;
 use muster_core::state::session::{Contact, Session};
-use muster_core::state::{State, features};
 use tokio::time::Instant;
 
 use super::{Controller, Leading, PROPOSAL_REPEAT, Proposed};
@@ -40,10 +40,6 @@ impl Contacts {
         state: &State,
         is_heard: impl Fn(SessionId) -> Option<bool>,
     ) -> Option<LeaseCommand> {
-        if !state.has_features(features::LEVEL_14_SAFE_PLACEMENT) {
-            return None;
-        }
-
         let mut overdue = Vec::new();
         let mut heard = Vec::new();
         for session in state.sessions.values() {
@@ -85,8 +81,7 @@ impl Contacts {
                 && is_heard(session.id) != Some(true)
                 && (now - since).as_millis() < u128::from(session.current_terms().timing.ttl_ms)
         };
-        let waits =
-            state.has_features(features::LEVEL_14_SAFE_PLACEMENT) && state.sessions.values().any(is_unknown);
+        let waits = state.sessions.values().any(is_unknown);
 
         // The part of the log that is not applied yet may open more sessions.
         if !waits && state.revision.0 >= last_log_index {
@@ -105,10 +100,7 @@ mod tests {
     const SILENT: SessionId = SessionId(102);
 
     fn cluster() -> State {
-        State {
-            features: features::LEVEL_14_SAFE_PLACEMENT,
-            ..crate::agents::tests::cluster(&[Some(0); 2]).0
-        }
+        crate::agents::tests::cluster(&[Some(0); 2]).0
     }
 
     #[test]
@@ -132,13 +124,13 @@ mod tests {
     }
 
     #[test]
-    fn contact_is_recorded_only_on_change_and_from_its_feature_level() {
+    fn contact_is_recorded_only_on_change() {
         let (mut state, now) = (cluster(), clock::monotonic());
         let mut contacts = Contacts::new(now, 0);
         let mut note = |state: &State, verdict| {
             contacts.due_note(now, state, |id| if id == SILENT { verdict } else { Some(true) })
         };
-        assert_eq!(note(&State { features: features::LEVEL_13_JOBS, ..cluster() }, Some(false)), None);
+
         assert_eq!(
             note(&state, Some(false)),
             Some(LeaseCommand::NoteContact { overdue: vec![SILENT], heard: vec![] })

@@ -11,9 +11,9 @@ use muster_core::command::Command;
 use muster_core::detector::Deferral;
 use muster_core::id::{Revision, SessionId};
 use muster_core::scheduler::{self, Budget};
+use muster_core::state::State;
 use muster_core::state::pause::LeaseCommand;
 use muster_core::state::session::Session;
-use muster_core::state::{State, features};
 use muster_core::time::HostInstant;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -54,12 +54,11 @@ impl Candidate {
         Self { since: now, is_inherited, is_irreplaceable: is_inherited.then_some(true) }
     }
 
-    fn deferral(&self, state: &State, session: &Session, suspend_for: Duration, now: Instant) -> Deferral {
+    fn deferral(&self, session: &Session, suspend_for: Duration, now: Instant) -> Deferral {
         // Until the first result arrives, the host counts as irreplaceable for a short time.
         let ttl = Duration::from_millis(session.current_terms().timing.ttl_ms.into());
         let awaits_result = now - self.since < ttl / RESULT_DIVISOR;
-        let is_irreplaceable = state.has_features(features::LEVEL_16_DEFERRED_CLOSE)
-            && self.is_irreplaceable.unwrap_or(awaits_result);
+        let is_irreplaceable = self.is_irreplaceable.unwrap_or(awaits_result);
 
         if self.is_inherited && !is_irreplaceable {
             return Deferral::default();
@@ -110,7 +109,7 @@ impl Leading {
                     Candidate::new(session, at)
                 }
             };
-            detector.set_deferral(session.id, candidate.deferral(state, session, suspend_for, at));
+            detector.set_deferral(session.id, candidate.deferral(session, suspend_for, at));
             deferrals.candidates.insert(session.id, candidate);
         }
 
@@ -123,7 +122,7 @@ impl Leading {
 
 impl Controller {
     pub(super) fn look_after_deferrals(&self, leading: &mut Leading, state: &Arc<State>) {
-        if leading.deferrals.candidates.is_empty() || !state.has_features(features::LEVEL_16_DEFERRED_CLOSE) {
+        if leading.deferrals.candidates.is_empty() {
             return;
         }
 

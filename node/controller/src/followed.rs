@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_core::id::NodeId;
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_core::time::Timing;
 use tokio::time::Instant;
 
@@ -41,11 +41,6 @@ impl Followed {
 
     /// The nodes outside Raft whose agents are running, but which follow no member.
     pub fn missed(&mut self, at: Instant, state: &State, is_there: impl Fn(NodeId) -> bool) -> Vec<Missed> {
-        // Older agents do not report their followers.
-        if !state.has_features(features::LEVEL_5_HOST_PROBES) {
-            return Vec::new();
-        }
-
         // Sessions keep the timing with which they were opened, and members are queried as rarely as those timings allow.
         let declared = state.cluster.as_ref().map_or(Timing::LAN, |cluster| cluster.timing).ttl();
         let ttl = state.sessions.values().map(|session| session.timing.ttl()).fold(declared, Duration::max);
@@ -81,8 +76,7 @@ mod tests {
         let after = |ms| begin + Duration::from_millis(ms);
         let missed = |is_not_replicating| [Missed { node: second, is_not_replicating }];
         let mut followed = Followed::default();
-        assert_eq!(followed.missed(begin, &state, |_| true), [], "agents of that level tell nobody");
-        state.features = features::LEVEL_5_HOST_PROBES;
+
         assert_eq!(
             followed.missed(begin, &state, |_| true),
             missed(false),
@@ -106,7 +100,7 @@ mod tests {
     #[test]
     fn follower_check_interval_follows_the_longest_lease() {
         let (mut state, _) = cluster(&[Some(0), Some(0)]);
-        state.features = features::LEVEL_5_HOST_PROBES;
+
         state.standbys.insert(NodeId(1));
         // It was opened before the timing was shortened.
         state.sessions.get_mut(&SessionId(101)).unwrap().timing.lease_ttl_ms = 10_000;

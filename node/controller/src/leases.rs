@@ -4,9 +4,9 @@ use muster_base::clock;
 use muster_core::command::Command;
 use muster_core::id::{Epoch, NodeId, SessionId};
 use muster_core::lease::{LeaseReport, LeaseTiming};
+use muster_core::state::State;
 use muster_core::state::pause::LeaseCommand;
 use muster_core::state::session::Session;
-use muster_core::state::{State, features};
 use muster_core::time::Timing;
 
 use super::{Controller, Leading, PROPOSAL_REPEAT, Proposed};
@@ -14,9 +14,6 @@ use super::{Controller, Leading, PROPOSAL_REPEAT, Proposed};
 impl Controller {
     pub(super) fn look_after_leases(&self, leading: &mut Leading, state: &State) {
         let Some(cluster) = &state.cluster else { return };
-        if !state.has_features(features::LEVEL_9_LEASE_EPOCHS) {
-            return;
-        }
 
         let mut commands = Vec::new();
         if let Some(pause) = &state.pause

@@ -283,7 +283,7 @@ impl Controller {
                     _ => return,
                 },
                 is_over = async { to_control.wait_for(matters).await.is_err() } => if is_over { return },
-                Some(session) = fenced.recv() => self.fenced(&mut leading, &view, session),
+                Some(session) = fenced.recv(), if !view.awaits_raise() => self.fenced(&mut leading, &view, session),
                 Some(news) = inbox.recv() => {
                     self.handle_news(&mut leading, &view, news);
                     while let Ok(more) = inbox.try_recv() {
@@ -301,9 +301,13 @@ impl Controller {
         leading.last_contact.update(state, self.me);
         leading.last_contact.confirm(*self.confirmed_contact.borrow());
 
+        self.raise_features(leading, state);
+        if state.awaits_raise() {
+            return;
+        }
+
         self.run_detector(leading, state);
         self.look_after_deferrals(leading, state);
-        self.raise_features(leading, state);
         self.note_contacts(leading, state);
         self.look_after_leases(leading, state);
         self.stop_awaiting_hosts(leading, state);
@@ -325,6 +329,9 @@ impl Controller {
     }
 
     fn next_wakeup(&self, leading: &Leading, state: &State) -> Duration {
+        if state.awaits_raise() {
+            return LONGEST_WAIT;
+        }
         let detector = leading.detector.next_wakeup(clock::host_now());
         let replan = leading.replan_at.map_or(LONGEST_WAIT, |at| at.since(self.proposer.now(state)));
         detector.min(replan.max(Duration::from_millis(1))).min(LONGEST_WAIT)

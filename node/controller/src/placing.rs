@@ -8,7 +8,7 @@ use std::time::Duration;
 use muster_core::command::Command;
 use muster_core::id::Revision;
 use muster_core::plan::Action;
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::planner::PlanResult;
@@ -62,11 +62,6 @@ impl Controller {
             return;
         }
 
-        if plan.base != state.topology && !state.has_features(features::LEVEL_6_DRIVERS) {
-            // Below that feature level, a stale plan would be refused as a whole.
-            leading.planned_for = None;
-            return;
-        }
         if let Some(wait) = leading.repeated_too_soon(&plan.actions) {
             leading.replan_at = Some(self.proposer.now(state).plus(wait));
             return;

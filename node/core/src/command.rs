@@ -68,19 +68,19 @@ pub enum Command {
     Reopen { session: SessionId, to: Reopens },
     /// The leader records that the agent of a session's host is down while its guard keeps running, or that it is available
     /// again. `not_replicating`: the agent is running but cannot replicate the log; effective from
-    /// [`crate::state::features::LEVEL_5_HOST_PROBES`] on.
+    /// feature level 7 on.
     NoteAgent { session: SessionId, gone: bool, not_replicating: bool },
     /// An agent reports the paths that tasks require and its host lacks, and the newest service spec whose paths it has probed.
-    /// Supported from [`crate::state::features::LEVEL_4_TASK_OPTIONS`] on, and `looked` from
-    /// [`crate::state::features::LEVEL_5_HOST_PROBES`] on.
+    /// `looked` is effective from feature level 7 on.
     NotePaths { node: NodeId, session: SessionId, missing: BTreeSet<HostPath>, looked: Revision },
-    /// An agent replaces its report about its own host. Supported from [`crate::state::features::LEVEL_8_NODE_PROBLEMS`] on.
+    /// An agent replaces its report about its own host.
     ReportHost { node: NodeId, report: Arc<HostReport> },
-    /// Sets the cluster time back after a wall clock was ahead. Supported from
-    /// [`crate::state::features::LEVEL_8_CLOCK_CORRECTION`] on.
+    /// Sets the cluster time back after a wall clock was ahead.
     CorrectClock { to: Timestamp },
     /// Activates a feature level that every agent supports ([`crate::state::features`]).
     RaiseFeatures { to: u32 },
+    /// Activates a feature level, whatever the lost nodes last reported, in a state below that of the previous release.
+    ForceRaise { to: u32 },
 
     /// Placements and revocations as the scheduler planned them.
     ApplyPlan(Plan),
@@ -106,8 +106,7 @@ pub enum Command {
     RollbackService { service: ServiceName },
     /// An operator resumes or reverts a rollout.
     DecideRollout { service: ServiceName, decision: RolloutDecision },
-    /// Rolls back to the retained service spec that was created at revision `made`. Requires
-    /// [`features::LEVEL_4_TASK_OPTIONS`](crate::state::features::LEVEL_4_TASK_OPTIONS) on every agent.
+    /// Rolls back to the retained service spec that was created at revision `made`.
     RollbackTo { service: ServiceName, made: Revision },
     /// Changes only the tags or digests of the images of a service.
     Image { service: ServiceName, command: ImageCommand },
@@ -338,8 +337,7 @@ pub struct NodeDescription {
     pub version: String,
     /// The lowest and highest feature level that the agent supports.
     pub features: (u32, u32),
-    /// The addresses at which clients reach its instances, at most one of each family. Empty below
-    /// [`LEVEL_12_ENDPOINTS`](crate::state::features::LEVEL_12_ENDPOINTS), because older agents would not store them.
+    /// The addresses at which clients reach its instances, at most one of each family.
     pub service_addresses: Vec<IpAddr>,
 }
 
@@ -511,7 +509,7 @@ pub enum StopCause {
     Failed {
         /// Describes the cause: exit status, signal or missing program.
         message: String,
-        /// Restarts on this node under this placement. Effective from [`crate::state::features::LEVEL_15_PROBES`] on.
+        /// Restarts on this node under this placement. Effective from feature level 15 on.
         restarts: u32,
     },
     /// The attempt of a job's run has exited or timed out, or its result is unknown to the host (R23).
@@ -531,7 +529,7 @@ pub struct Observation {
     pub restarts: u32,
     /// Optional human-readable details.
     pub message: Option<String>,
-    /// The cause of the last restart. Effective from [`crate::state::features::LEVEL_5_HOST_PROBES`] on.
+    /// The cause of the last restart. Effective from feature level 7 on.
     pub restarted_for: Option<String>,
     /// The [update](crate::state::slot::Placement::updated) whose tasks the host has stopped; 0 if there is none.
     pub updated: Revision,

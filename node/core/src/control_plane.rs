@@ -19,10 +19,10 @@ use crate::command::Role;
 use crate::id::{NodeId, SlotId};
 use crate::lease::membership::majority_of;
 use crate::spec::OnQuorumLoss;
+use crate::state::State;
 use crate::state::service::Service;
 use crate::state::slot::Slot;
 use crate::state::voting::Pin;
-use crate::state::{State, features};
 use crate::time::Timestamp;
 
 /// A voter that has been lost for this long is replaced by another node, if there is one.
@@ -107,8 +107,7 @@ pub fn obstacle(state: &State, facts: &Facts) -> Option<Obstacle> {
     if !state.sessions.values().all(|session| session.current_terms().is_settled()) {
         return Some(Obstacle::UnsettledSession);
     }
-    // Older voters do not report the guards' lists.
-    if !facts.guards_adopted && state.has_features(features::LEVEL_9_VOTER_COUNT) {
+    if !facts.guards_adopted {
         return Some(Obstacle::GuardBehind);
     }
     if facts.commit_time.is_some_and(|time| is_commit_too_slow(state, time)) {
@@ -191,12 +190,8 @@ pub fn is_safe_step(state: &State, facts: &Facts, new: &BTreeSet<NodeId>) -> boo
         return false;
     }
 
-    // A guard adopts a list only if a majority of its old list vouches for it (R3). Older agents stop responding when they lose
-    // their vote.
-    let outgoing_vouch = state.has_features(features::LEVEL_9_VOTER_COUNT);
-    let vouches = |id: NodeId| facts.reachable.contains(&id) && (outgoing_vouch || new.contains(&id));
-
-    is_majority(&old, vouches)
+    // A guard adopts a list only if a majority of its old list vouches for it (R3).
+    is_majority(&old, |id| facts.reachable.contains(&id))
         && is_majority(new, |id| facts.reachable.contains(&id))
         && is_majority(new, |id| state.holds_secret_keys(id))
 }

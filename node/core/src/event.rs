@@ -59,7 +59,7 @@ event_kinds! {
     MembershipChanged,
     /// The cluster's timing changed.
     TimingChanged,
-    /// All agents support a higher feature level, which is now active.
+    /// A higher feature level is now active.
     FeaturesRaised,
     /// A host joined.
     NodeJoined,

@@ -109,7 +109,7 @@ pub struct FailingInstance {
     pub slot: SlotId,
     /// Its placement.
     pub generation: Generation,
-    /// Its errors while they may still be chance; `None` once the failure is confirmed. Only agents of 0.5.0 report a number.
+    /// Its errors while they may still be chance; `None` once the failure is confirmed. Only the logs of 0.5.0 have a number.
     pub suspect_errors: Option<u32>,
 }
 

@@ -28,8 +28,7 @@ impl Cause {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reason {
     pub cause: Cause,
-    /// This version only displays it. Programs of 0.5.0 and older derive the cause from it, so the texts of all causes but
-    /// [`Cause::Other`] must stay while those versions are supported.
+    /// Only for display.
     pub text: Cow<'static, str>,
 }
 

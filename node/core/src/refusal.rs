@@ -308,9 +308,7 @@ pub enum Refusal {
     /// A scoped token was used for this service, action or operation.
     #[error("permission denied: the scope of the token does not include {0}")]
     OutOfScope(String),
-    /// A client that knows no labels has tried to prune a service that has some.
-    #[error("service {0} has labels, so it is not pruned without a selector")]
-    PrunedWithoutSelector(ServiceName),
+
     /// An idempotency key that belongs to another request.
     #[error("the idempotency key was already used for a different request")]
     KeyReused,
@@ -379,7 +377,6 @@ impl Refusal {
         self.facts().1
     }
 
-    #[expect(clippy::too_many_lines, reason = "one arm for each refusal")]
     fn facts(&self) -> (&str, RefusalClass) {
         use RefusalClass::{Conflict, Denied, Exists, Invalid, NotFound};
         match self {
@@ -447,7 +444,7 @@ impl Refusal {
             Self::Volume { .. } => ("MU1085", Conflict),
             Self::NoSuchVolume(_) => ("MU1086", NotFound),
             Self::OutOfScope(_) => ("MU1087", Denied),
-            Self::PrunedWithoutSelector(_) => ("MU1088", Conflict),
+
             Self::Backup(_) => ("MU1089", Conflict),
             Self::ReplacesData(_) => ("MU1090", Conflict),
             Self::Data { .. } => ("MU1091", Conflict),

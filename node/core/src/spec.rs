@@ -401,48 +401,10 @@ impl ServiceSpec {
 
     /// The feature level that agents need to support this spec.
     #[must_use]
-    pub fn features(&self) -> u32 {
-        let has_new_keys = self.update != UpdatePolicy::default()
-            || self.placement.max_per_node.is_some()
-            || !self.ports.is_empty();
-        let own = match self.fenced_by_operator {
-            _ if self.volumes.iter().any(|volume| volume.source.is_some())
-                || self.has_unstated_portable_data() =>
-            {
-                features::LEVEL_20_DATA_RECORDS
-            }
-            _ if self.update.release_timeout.is_some() => features::LEVEL_19_SAFE_RELEASES,
-            _ if self.routes().any(|route| route.rules.http2) => features::LEVEL_19_HTTP2_ROUTES,
-            _ if self.automatic_ports().next().is_some() => features::LEVEL_18_AUTOMATIC_PORTS,
-            _ if self.has_route_options() => features::LEVEL_18_ROUTE_OPTIONS,
-            _ if self.has_backup_keys() => features::LEVEL_17_REPOSITORY,
-            _ if self.routes().any(|route| route.orders_wildcard()) => features::LEVEL_15_CERTIFICATES,
-            _ if self.suspend_for.is_some() => features::LEVEL_15_SUSPENSION,
-            _ if self.rpo.is_some() => features::LEVEL_15_REGIONS,
-            _ if self.has_route_rules() => features::LEVEL_15_ROUTE_RULES,
-            _ if self.pinned || self.files().any(|file| !file.members.is_empty()) => {
-                features::LEVEL_14_PINNED
-            }
-            _ if self.min_ready.is_some() => features::LEVEL_14_MIN_READY,
-            _ if self.mode.is_promotable() && self.failback == Failback::Auto => {
-                features::LEVEL_14_PRIMARY_FAILBACK
-            }
-            _ if self.routes().next().is_some() => features::LEVEL_14_INGRESS,
-            _ if self.named_ports.iter().any(|port| port.near.is_some()) => features::LEVEL_14_NEAR,
-            _ if !self.labels.is_empty() => features::LEVEL_14_SERVICE_LABELS,
-            _ if self.uses_volumes() => features::LEVEL_14_VOLUMES,
-            _ if !self.read_only_standbys.is_empty() => features::LEVEL_14_READ_ONLY_STANDBYS,
-            _ if !self.placement.portable_data.is_empty() => features::LEVEL_14_PORTABLE_DATA,
-            _ if self.mode == Mode::Job => features::LEVEL_13_JOBS,
-            _ if self.scale.is_some() => features::LEVEL_12_AUTOSCALING,
-            _ if !self.named_ports.is_empty() => features::LEVEL_12_ENDPOINTS,
-            _ if self.mode.is_promotable() => features::LEVEL_10_PROMOTABLE,
-            _ if self.fence.is_some() => features::LEVEL_9_FENCING,
-            _ if has_new_keys => features::LEVEL_4_TASK_OPTIONS,
-            true => features::LEVEL_3_STRICT_APPLY,
-            false => features::LOWEST,
-        };
-        self.tasks.iter().map(TaskSpec::features).fold(own, u32::max)
+    pub fn feature_level(&self) -> u32 {
+        let has_new_keys =
+            self.volumes.iter().any(|volume| volume.source.is_some()) || self.has_unstated_portable_data();
+        if has_new_keys { features::HIGHEST } else { features::PREVIOUS }
     }
 
     /// Whether a change from `self` to `new` requires restarting the instances. Changes to placement, counts and most

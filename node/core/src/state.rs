@@ -32,6 +32,7 @@ pub mod release;
 pub mod replica_sets;
 mod restart_holds;
 pub mod restore;
+pub(crate) mod rules;
 pub mod scaling;
 pub mod scope;
 pub mod secret;

@@ -40,6 +40,8 @@ mod jobs;
 mod late;
 #[path = "core/leases.rs"]
 mod leases;
+#[path = "core/levels.rs"]
+mod levels;
 #[path = "core/lifecycle.rs"]
 mod lifecycle;
 #[path = "core/losses.rs"]

@@ -32,7 +32,6 @@ use muster_core::spec::{
     RestartPolicy, ServiceSpec, TaskSpec, UpdatePolicy,
 };
 use muster_core::spec::{delegate, lint};
-use muster_core::state::features;
 use muster_text::Syntax;
 use proptest::prelude::*;
 use strategy::spec;
@@ -113,13 +112,6 @@ fn secret(name: &str) -> SecretName {
 fn one_of(label: &str, values: &[&str]) -> Requirement {
     let values = values.iter().map(|value| (*value).to_owned()).collect();
     Requirement { label: label.to_owned(), test: Test::In(values) }
-}
-
-#[test]
-fn the_reload_key_needs_its_feature_level() {
-    let needed = |text: &str| read(text).unwrap()[0].features();
-    assert_eq!(needed(SMALL), features::LOWEST);
-    assert_eq!(needed(&format!("{SMALL}reload = 'HUP'\n")), features::LEVEL_4_TASK_OPTIONS);
 }
 
 /// The task of [`FULL`].

@@ -87,7 +87,7 @@ const KILL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Guard {
     options: Options,
-    /// The version of the binary that runs, or that saved this state. Empty in the state of older versions.
+    /// The version of the binary that runs, or that saved this state.
     #[serde(default)]
     program: String,
     boot: BootId,

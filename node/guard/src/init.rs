@@ -102,7 +102,7 @@ struct Init {
     life: OwnedFd,
     signals: SignalFd,
     alarm: Alarm,
-    /// The timer page, which sets the kill time. `None` until the guard sends it: older guards and shims without a timer have none.
+    /// The timer page, which sets the kill time. `None` until the guard sends it: shims without a timer have none.
     timer: Option<TimerView>,
     /// The command's standard input, until it is started.
     input: Option<OwnedFd>,

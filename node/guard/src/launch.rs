@@ -55,7 +55,7 @@ impl Isolation {
 pub(crate) struct Ordinary {
     pub(crate) nice: i32,
     pub(crate) oom_score_adj: i32,
-    /// The core dump size limit. `None` in the handover state of an older guard.
+    /// The core dump size limit. `None` if it could not be read.
     #[serde(default)]
     pub(crate) core_bytes: Option<u64>,
 }

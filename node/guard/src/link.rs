@@ -34,7 +34,7 @@ pub(crate) enum ToShim {
     /// Start an init; if `leased` is set, the timer must be armed. Carries two descriptors: a file with the
     /// [`crate::launch::Launch`], and the init's end of its socket to the guard.
     Spawn { isolation: Isolation, leased: bool },
-    /// The guard is busy, but its loop still runs. Older shims ignore this.
+    /// The guard is busy, but its loop still runs.
     Ping,
 }
 
@@ -76,18 +76,18 @@ pub(crate) enum ToInit {
     Go,
     /// Send this signal to the task's main process.
     Signal { signal: i32 },
-    /// Stop gracefully: send this signal, and exit once the task's last process has exited. Requires `takes_stop` in the hello.
+    /// Stop gracefully: send this signal, and exit once the task's last process has exited.
     Stop { signal: i32, whom: KillMode },
-    /// Send this signal to all processes of the task. Requires `takes_calls` in the hello.
+    /// Send this signal to all processes of the task.
     SignalAll { signal: i32 },
-    /// Run a command in the task's namespaces ([`crate::protocol::Call::Run`]). Requires `takes_calls` in the hello.
+    /// Run a command in the task's namespaces ([`crate::protocol::Call::Run`]).
     Run { socket: String },
     /// Kill all processes of the task, flush its log, and exit.
     Kill,
-    /// Kill all processes of the task immediately, including its log writer. Requires `takes_deadline` in the hello.
+    /// Kill all processes of the task immediately, including its log writer.
     KillNow,
     /// With a descriptor: map this [`crate::timer_page::TimerPage`]. Without one: read the page again, because its time has moved
-    /// earlier. Requires `takes_deadline` in the hello.
+    /// earlier.
     Deadline,
     /// Use the attached socket as the command's standard input ([`crate::withdrawal`]). Sent only before [`Self::Go`].
     Input,

@@ -37,13 +37,8 @@ pub use task::{
 pub use watchdog::{ArmedWatchdog, WatchdogConfig};
 
 /// The lowest protocol version that this build supports.
-pub const PROTOCOL_LOWEST: u32 = 1;
+pub const PROTOCOL_LOWEST: u32 = 5;
 /// The highest protocol version that this build supports.
-///
-/// - Version 2 adds [`TaskSpec::clean_up`] and [`Request::MendCleanUp`].
-/// - Version 3 adds [`TaskSpec::env_files`] and the other fields marked "Version 3".
-/// - Version 4 adds [`TaskSpec::release_signal`] and the other fields marked "Version 4".
-/// - Version 5 adds [`TaskSpec::stops_last`] and the other fields marked "Version 5".
 pub const PROTOCOL_HIGHEST: u32 = 5;
 /// The maximum number of paths in one [`Request::Look`]. Each takes one bit of an exit status, below the values that shells reserve.
 pub const LOOK_PATHS_MAX: usize = 6;
@@ -105,8 +100,7 @@ pub enum Request {
     },
     /// Starts one task. Returns [`Reply::Started`] once the command has been executed, or a refusal with the cause.
     StartTask(Box<StartTask>),
-    /// R23: opens the record of an attempt of a job, or reads it. [`Reply::Attempt`]. Older guards do not know this request,
-    /// and must not be given the tasks of a job.
+    /// R23: opens the record of an attempt of a job, or reads it. [`Reply::Attempt`].
     Attempt(AttemptOrder),
     /// Sends the task its stop signal, and SIGKILL to all its processes after the grace period. Returns [`Reply::Ok`] once the
     /// signal is sent; the exit is reported as [`Event::TaskExited`]. If the task is already stopping, this can only shorten the
@@ -412,16 +406,16 @@ pub struct LeaseStatus {
     /// The path of the watchdog device that the guard feeds, if any.
     #[serde(default)]
     pub watchdog: Option<String>,
-    /// The links to the voters. Older guards report none.
+    /// The links to the voters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<LinkStatus>,
     /// The suspensions since the guard started.
     #[serde(default)]
     pub suspensions: Suspensions,
-    /// The slots with a live exclusive or promotable task that was started without [`TaskSpec::suspend_ms`]. Older guards report none.
+    /// The slots with a live exclusive or promotable task that was started without [`TaskSpec::suspend_ms`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without_suspension: Vec<SlotId>,
-    /// Whether the guard can drop the packets of frozen tasks, or why not. Older guards report nothing.
+    /// Whether the guard can drop the packets of frozen tasks, or why not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub packet_filter: Option<Result<(), String>>,
     /// The latest demotion since the guard was started or upgraded.

@@ -145,14 +145,12 @@ fn resume(fd: i32) -> Result<Guard, RunError> {
     Ok(guard)
 }
 
-/// Implements `--check-handover`: the exit status reports whether this binary can parse the handover state.
+/// Implements `--check-handover`: the exit status reports whether this binary can take over the handover state.
 fn check_handover(fd: i32) -> ExitCode {
-    match handover::restore(kernel::inherited(fd)) {
-        Ok(guard) => {
-            // The descriptor numbers in the state belong to the running guard, so they must not be closed here.
-            std::mem::forget(guard);
-            ExitCode::SUCCESS
-        }
+    // The descriptor numbers in the state belong to the running guard, so they must not be closed here.
+    let restored = handover::restore(kernel::inherited(fd)).map(std::mem::ManuallyDrop::new);
+    match restored.and_then(|guard| guard.check_tasks_are_recent()) {
+        Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             report!("{error}");
             ExitCode::FAILURE

@@ -142,7 +142,7 @@ impl GuardWatch {
         self.restore_if_due();
     }
 
-    /// The guard does this itself as soon as its loop continues, unless it runs an older version after a downgrade.
+    /// The guard does this itself as soon as its loop continues.
     fn restore_if_due(&mut self) {
         if self.restore_at_ns.take_if(|at_ns| *at_ns <= clock::now().boottime_ns).is_some() {
             priority::raise_helper(self.pid);

@@ -155,6 +155,7 @@ pub fn start(options: Options, state: watch::Receiver<Arc<State>>, submit: Arc<d
         instances: BTreeMap::new(),
         steps: JoinSet::new(),
         seen: None,
+        awaits_raise: false,
         outages: outages::Outages::default(),
         unclean,
         links,

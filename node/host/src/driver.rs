@@ -102,11 +102,6 @@ pub enum LookError {
     /// The check of this path or unit has no result yet.
     #[error("the check of {0} timed out")]
     TimedOut(String),
-    /// The guard does not support path probes.
-    #[error(
-        "the guard is an older version that cannot probe paths; upgrade it in place: systemctl reload muster-guard"
-    )]
-    GuardTooOld,
     /// The guard did not respond, or cannot probe now.
     #[error(transparent)]
     Guard(GuardError),
@@ -142,12 +137,6 @@ pub enum Cause {
     /// The guard has no privileges.
     #[error("the guard on {node} lacks the privilege to switch to user {user}")]
     MayNotBecome { user: String, node: NodeName },
-    /// The guard does not support all of the task's settings.
-    #[error(
-        "the guard on {node} is an older version that does not support all settings of this task; \
-         upgrade it in place on that host: systemctl reload muster-guard"
-    )]
-    GuardTooOld { node: NodeName },
     /// The stop signal is not a signal.
     #[error("{0} is not a signal")]
     NoSuchSignal(String),

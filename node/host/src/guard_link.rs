@@ -12,7 +12,6 @@ pub mod door;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use muster_core::backoff::Backoff;
@@ -77,8 +76,6 @@ enum Call {
 #[derive(Clone)]
 pub struct GuardLink {
     calls: mpsc::Sender<Call>,
-    /// The guard's protocol version on the last connection; 0 before the first.
-    version: Arc<AtomicU32>,
     program: Arc<std::path::PathBuf>,
     run_dir: Option<Arc<std::path::Path>>,
 }
@@ -89,11 +86,10 @@ impl GuardLink {
     pub fn new(door: Arc<dyn GuardConnector>) -> (Self, mpsc::Receiver<LinkEvent>, Link) {
         let (calls, incoming) = mpsc::channel(CALLS_MAX);
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
-        let version = Arc::new(AtomicU32::new(0));
         let program = Arc::new(door.program().map(std::path::PathBuf::from).unwrap_or_default());
         let run_dir = door.run_dir().map(Arc::from);
-        let link = Link { door, calls: incoming, events, spawned: None, version: Arc::clone(&version) };
-        (Self { calls, version, program, run_dir }, receiver, link)
+        let link = Link { door, calls: incoming, events, spawned: None };
+        (Self { calls, program, run_dir }, receiver, link)
     }
 
     /// The path of `muster` on this host.
@@ -104,12 +100,6 @@ impl GuardLink {
     /// The directory that the agent and the guard share; `None` where there are no real processes.
     pub(crate) fn run_dir(&self) -> Option<&std::path::Path> {
         self.run_dir.as_deref()
-    }
-
-    /// The guard's protocol version on the last connection.
-    #[must_use]
-    pub fn version(&self) -> u32 {
-        self.version.load(Ordering::Relaxed)
     }
 
     /// Sends a request to the guard and waits at most `limit` for the response.
@@ -179,7 +169,6 @@ pub struct Link {
     events: mpsc::Sender<LinkEvent>,
     /// When a guard was last started here.
     spawned: Option<Instant>,
-    version: Arc<AtomicU32>,
 }
 
 impl Link {
@@ -193,7 +182,6 @@ impl Link {
                     tracing::info!(guard = %welcome.program, boot = %welcome.guard_boot, "connected to the guard");
                     backoff = BACKOFF_MIN;
                     complained = false;
-                    self.version.store(welcome.version, Ordering::Relaxed);
                     let why = self.serve(connection, welcome).await;
                     tracing::warn!("the connection to the guard was closed: {why}");
                     self.events.send(LinkEvent::Down).await.ok();

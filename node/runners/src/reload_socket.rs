@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The socket is abstract, so it disappears with the task. Any local process can bind or connect to such a name, so both sides
-//! check the peer's credentials. Runners of older versions do not listen: they reload on `SIGHUP` and report nothing.
+//! check the peer's credentials.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -51,8 +51,8 @@ impl Client {
     ///
     /// # Errors
     /// If the connection fails for another reason.
-    pub async fn connect(names: &[String], runner: i32) -> io::Result<Option<Self>> {
-        match socket_name::connect(names).await {
+    pub async fn connect(socket: &str, runner: i32) -> io::Result<Option<Self>> {
+        match socket_name::connect(socket).await {
             Ok(stream) => {
                 let peer = stream.peer_cred()?;
                 let is_usable = peer.pid() == Some(runner) && may_reload(geteuid().as_raw(), peer.uid());

@@ -295,11 +295,4 @@ mod tests {
         let errors = [removed, unknown, revoked, ApiError::Busy];
         assert_eq!(errors.map(|error| is_removed(&error.into())), [true, true, false, false]);
     }
-
-    #[test]
-    fn removal_is_recognized_in_the_error_of_a_released_agent() {
-        let released =
-            tonic::Status::permission_denied("node #1 is not let in: it was removed from the cluster");
-        assert!(is_removed(&released));
-    }
 }

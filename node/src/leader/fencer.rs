@@ -45,6 +45,9 @@ pub async fn run(handles: Handles, stop: CancellationToken) {
 /// Does the work of one leadership. Returns only when the agent stops.
 async fn lead(handles: &Handles) {
     let mut states = handles.published.state.clone();
+    if states.wait_for(|state| !state.awaits_raise()).await.is_err() {
+        return;
+    }
     let mut fencer = Fencer::new(handles, states.borrow().revision);
 
     loop {

@@ -8,7 +8,7 @@ use muster_api::handles::Handles;
 use muster_base::blocking;
 use muster_cluster::peers::sender;
 use muster_core::id::{NodeId, ServiceName};
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_proto::v1;
 use muster_runners::vip::client_list::{ClientList, REFRESH_INTERVAL};
 use tokio::sync::watch;
@@ -54,9 +54,7 @@ pub(super) async fn run(handles: Handles) {
 
 fn held_by(state: &State, me: NodeId) -> Vec<Held> {
     let mut all = Vec::new();
-    if !state.has_features(features::LEVEL_19_CLIENT_LISTS) {
-        return all;
-    }
+
     for (name, _) in state.services.iter().filter(|(_, service)| service.spec.vips().next().is_some()) {
         for address in state.vips_held_by(me, name) {
             all.push(Held { service: name.clone(), address, successors: state.vip_successors(me, name) });

@@ -31,7 +31,7 @@ use std::time::Duration;
 use muster_core::command::Command;
 use muster_core::id::{NodeId, NodeName, Revision};
 use muster_core::problem::{HostReport, MAX_PROBLEMS, Problem, kind};
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -207,14 +207,12 @@ impl Monitor {
             let state = self.state();
             let report = Arc::clone(&self.report.borrow());
             examined = Arc::clone(&report);
-            let report = storable(&state, report);
+
             // The local state lags behind the acknowledgement if this host's log is stalled.
             let ahead =
                 acknowledged.as_ref().filter(|(at, _)| *at > state.revision).map(|(_, report)| report);
             let known = ahead.or(state.nodes.get(&self.me).map(|node| &node.report));
-            if !state.has_features(features::LEVEL_8_NODE_PROBLEMS)
-                || known.is_none_or(|known| *known == report)
-            {
+            if known.is_none_or(|known| *known == report) {
                 continue;
             }
             match self
@@ -227,20 +225,6 @@ impl Monitor {
             }
         }
     }
-}
-
-/// Removes the parts of a report that the cluster would not store. The report would otherwise be submitted again and again.
-fn storable(state: &State, mut report: Arc<HostReport>) -> Arc<HostReport> {
-    if !state.has_features(features::LEVEL_15_PROBES) && !report.probes.is_empty() {
-        Arc::make_mut(&mut report).probes.clear();
-    }
-    if !state.has_features(features::LEVEL_16_FAILING_INSTANCES) && !report.failing_instances.is_empty() {
-        Arc::make_mut(&mut report).failing_instances.clear();
-    }
-    if !state.has_features(features::LEVEL_19_PROVEN_UPDATES) && !report.trials.is_empty() {
-        Arc::make_mut(&mut report).trials.clear();
-    }
-    report
 }
 
 /// Truncates the problems to the size of a report, and says so.

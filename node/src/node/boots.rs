@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use muster_core::id::{BootId, NodeId, Revision};
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -85,11 +85,7 @@ impl Boots {
     /// proves nothing.
     pub(super) fn has_twin(&self, state: &State) -> bool {
         let Some(current) = state.nodes.get(&self.me).and_then(|node| node.boot) else { return false };
-        let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
-        if !state.has_features(features::LEVEL_3_STRICT_APPLY) {
-            // An older agent, which records no boots, may have run here since.
-            record.seen = None;
-        }
+        let record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
         match record.seen {
             Some((at, seen)) if state.revision >= at => {
                 current != seen && !record.announced.contains(&current)
@@ -133,7 +129,7 @@ impl Boots {
 
 #[cfg(test)]
 mod tests {
-    use muster_core::command::{Command, NodeDescription};
+    use muster_core::command::Command;
     use muster_core::time::Timestamp;
 
     use super::*;
@@ -143,8 +139,7 @@ mod tests {
     const NOW: Timestamp = Timestamp(0);
 
     fn cluster() -> State {
-        let features = (features::LOWEST, features::HIGHEST);
-        muster_fixtures::founded(NOW, NodeDescription { features, ..NodeDescription::default() })
+        muster_fixtures::newest()
     }
 
     fn announce(state: &mut State, boot: u64) {
@@ -174,9 +169,7 @@ mod tests {
         assert!(!third.has_twin(&State { revision: Revision(0), ..state.clone() }));
         announce(&mut state, 66);
         assert!(third.has_twin(&state), "a clone has announced itself");
-        let went_back = begin(11);
-        let older = State { features: 0, ..state.clone() };
-        assert!(!went_back.has_twin(&older) && !went_back.has_twin(&state), "an older agent had that boot");
+
         publisher.send_replace(Arc::new(state));
         twin.await.unwrap();
     }

@@ -11,7 +11,7 @@ use muster_core::control_plane::successor;
 use muster_core::id::{BootId, ClusterId, Incarnation, NodeId, NodeName, RequestId};
 use muster_core::lease::voter::VoterIdentity;
 use muster_core::refusal::Refusal;
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_core::time::{Timestamp, Timing};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -119,10 +119,7 @@ fn description_update(state: &State, me: NodeId, description: &NodeDescription) 
     if are_loopback(&description.addresses) && has_remote_peers(state, me) {
         description.addresses.clone_from(&known.addresses);
     }
-    // Older agents would not store them, so the state would never match.
-    if !state.has_features(features::LEVEL_12_ENDPOINTS) {
-        description.service_addresses.clear();
-    }
+
     (*known != description).then_some(Command::DescribeNode { node: me, description })
 }
 
@@ -227,9 +224,8 @@ async fn create_cluster(
     proposer: Proposer,
     state: watch::Receiver<Arc<State>>,
 ) {
-    let mut description = setup.host.at(setup.host.addresses.known().await);
-    // They are registered once their feature level is active.
-    description.service_addresses.clear();
+    let description = setup.host.at(setup.host.addresses.known().await);
+
     if raft.status().peers.is_empty() {
         let peer = Peer { name: setup.identity.node_name.clone(), addresses: description.addresses.clone() };
         if let Err(error) = raft.initialize_single(peer).await {

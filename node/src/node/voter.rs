@@ -11,7 +11,7 @@ use muster_cluster::lease_voter::{AckThread, Connection, LeaseVoter, Place, Setu
 use muster_core::backoff::Backoff;
 use muster_core::id::{SessionId, TaskName};
 use muster_core::problem::{Problem, kind};
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_guard::protocol::Refusal;
 use muster_host::agent::AgentHandle;
 use muster_host::agent::daemons::{Daemon, DaemonCommand};
@@ -52,8 +52,7 @@ enum StepError {
     Silent(io::Error),
     #[error("cannot be started: {0}")]
     Guard(#[from] GuardError),
-    #[error("cannot be started, because the guard runs an older version")]
-    OldGuard,
+
     #[error("has not taken over: {0}")]
     Move(io::Error),
 }
@@ -123,11 +122,7 @@ impl Supervisor {
             let state = Arc::clone(&states.borrow_and_update());
             let is_wanted = wants_process(&state, &handles);
             let outcome = self.step(is_wanted, &handles.agent).await;
-            let pause = match &outcome {
-                Ok(pause) => *pause,
-                Err(StepError::OldGuard) => CHECK_GUARD_EVERY,
-                Err(_) => RETRY_AFTER,
-            };
+            let pause = outcome.as_ref().map_or(RETRY_AFTER, |pause| *pause);
             self.report(outcome.err(), is_wanted, &handles);
             let exit = async {
                 match &mut self.forwarding {
@@ -161,8 +156,8 @@ impl Supervisor {
                 if !is_wanted {
                     return Ok(CHECK_EVERY);
                 }
-                if !agent.can_run_voter() {
-                    return if agent.has_guard() { Err(StepError::OldGuard) } else { Ok(CHECK_GUARD_EVERY) };
+                if !agent.has_guard() {
+                    return Ok(CHECK_GUARD_EVERY);
                 }
                 let is_due = self.last_start.is_none_or(|(at, pause)| clock::monotonic() - at >= pause);
                 if is_due {
@@ -174,7 +169,7 @@ impl Supervisor {
                 let voter = self.voter.clone();
                 let own = self.setup.clone();
                 let agent_age = clock::monotonic() - self.started;
-                let can_upgrade = agent.can_run_voter() && !voter.standing().borrow().is_inherited;
+                let can_upgrade = agent.has_guard() && !voter.standing().borrow().is_inherited;
                 let is_outdated = uses_replaced_library(agent).await;
                 let may_stay = move |found: Setup| {
                     is_wanted && !must_be_replaced(&found, &own, is_outdated, agent_age, can_upgrade)
@@ -283,9 +278,7 @@ impl Supervisor {
         let text = match error {
             // A guard that is absent or stopping is reported by itself.
             Some(StepError::Guard(GuardError::Unreachable | GuardError::Refused(Refusal::Stopping))) => None,
-            Some(error @ StepError::OldGuard) => {
-                Some(format!("{error}; run 'systemctl reload muster-guard' on that host"))
-            }
+
             Some(StepError::Node(error)) => Some(see_log(&format!("cannot be replaced: {error}"))),
             Some(error) => Some(see_log(&error.to_string())),
             None => (is_crash_looping && self.failure.is_none()).then(|| see_log("keeps exiting")),
@@ -304,7 +297,7 @@ impl Supervisor {
 }
 
 fn wants_process(state: &State, handles: &Handles) -> bool {
-    state.has_features(features::LEVEL_15_VOTER_PROCESS) && state.is_in_raft(handles.me)
+    !state.awaits_raise() && state.is_in_raft(handles.me)
 }
 
 /// Whether the process with the setup `found` must make way for one with the agent's `own`.

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Each chunk is bound to its position, and the last one is marked as last, so no chunk can be modified, moved or
-//! omitted. A file without the magic number predates encryption and is read as plaintext.
+//! omitted.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -85,12 +85,11 @@ impl Write for SealedWriter {
     }
 }
 
-/// Reads an encrypted file, or a plaintext one.
+/// Reads an encrypted file.
 #[derive(Debug)]
 pub struct SealedReader {
     file: File,
-    /// `None` for a plaintext file.
-    cipher: Option<ChunkCipher>,
+    cipher: ChunkCipher,
     chunks: u64,
     content_bytes: u64,
 }
@@ -108,7 +107,10 @@ impl SealedReader {
             header.starts_with(MAGIC)
         };
         if !is_sealed {
-            return Ok(Arc::new(Self { file, cipher: None, chunks: 0, content_bytes: size }));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "it does not begin with the header of an encrypted file",
+            ));
         }
         let mut salt = [0; SALT_BYTES];
         salt.copy_from_slice(&header[MAGIC.len()..]);
@@ -119,7 +121,7 @@ impl SealedReader {
         if chunks == 0 || last.is_none_or(|last| last < TAG_BYTES as u64) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "it is truncated within a chunk"));
         }
-        let cipher = Some(key.cipher(&salt));
+        let cipher = key.cipher(&salt);
         Ok(Arc::new(Self { file, cipher, chunks, content_bytes: body - tags }))
     }
 
@@ -134,12 +136,11 @@ impl SealedReader {
     /// # Errors
     /// When it can't be read; [`io::ErrorKind::InvalidData`] when it is corrupt.
     pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let Some(cipher) = &self.cipher else { return self.file.read_at(buffer, offset) };
         if offset >= self.content_bytes || buffer.is_empty() {
             return Ok(0);
         }
         let at = offset / CHUNK_BYTES as u64;
-        let chunk = self.chunk(cipher, at)?;
+        let chunk = self.chunk(at)?;
         let skipped = usize::try_from(offset % CHUNK_BYTES as u64).map_err(io::Error::other)?;
         let rest = chunk.get(skipped..).unwrap_or_default();
         let length = rest.len().min(buffer.len());
@@ -152,20 +153,17 @@ impl SealedReader {
     /// # Errors
     /// As [`Self::read_at`].
     pub fn check_end(&self) -> io::Result<()> {
-        match &self.cipher {
-            Some(cipher) => self.chunk(cipher, self.chunks - 1).map(drop),
-            None => Ok(()),
-        }
+        self.chunk(self.chunks - 1).map(drop)
     }
 
-    fn chunk(&self, cipher: &ChunkCipher, at: u64) -> io::Result<Vec<u8>> {
+    fn chunk(&self, at: u64) -> io::Result<Vec<u8>> {
         let is_last = at + 1 == self.chunks;
         let begin = at * CHUNK_BYTES as u64;
         let content = self.content_bytes.saturating_sub(begin).min(CHUNK_BYTES as u64);
         let length = usize::try_from(content).map_err(io::Error::other)? + TAG_BYTES;
         let mut chunk = vec![0; length];
         self.file.read_exact_at(&mut chunk, HEADER_BYTES + at * CHUNK_ON_DISK)?;
-        cipher.open(at, is_last, &mut chunk).map_err(refused)?;
+        self.cipher.open(at, is_last, &mut chunk).map_err(refused)?;
         Ok(chunk)
     }
 }
@@ -230,20 +228,12 @@ mod tests {
         refused(&whole[..header + 2 * chunk]);
         refused(&whole[..header + chunk]);
         refused(&whole[..header]);
+        refused(&whole[1..]);
+        refused(b"");
         let (first, second) = (&whole[header..header + chunk], &whole[header + chunk..header + 2 * chunk]);
         refused(&[&whole[..header], second, first, &whole[header + 2 * chunk..]].concat());
         std::fs::write(&path, &whole).unwrap();
         let other = SealingKey::from_bytes(&[8; 32]).unwrap();
         assert_eq!(read(&path, &other, 0).unwrap_err().kind(), io::ErrorKind::InvalidData);
-    }
-
-    #[test]
-    fn legacy_unencrypted_file_is_read_unchanged() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("plain");
-        for content in [&b"MUSTSNAP and so on"[..], b"", &[3; 100_000]] {
-            std::fs::write(&path, content).unwrap();
-            assert_eq!(read(&path, &key(), 0).unwrap(), content);
-        }
     }
 }

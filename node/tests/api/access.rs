@@ -106,7 +106,11 @@ async fn unauthenticated_client_may_only_join() {
     let wrong = v1::JoinRequest { token: "muster1.x.y.z".into(), name: "n2".into(), ..Default::default() };
     assert_eq!(code(JoiningClient::new(solo.stranger()).join(wrong).await), "MU1008");
     let forged = muster_auth::token::Token::generate(solo.authority.certificate().pin()).unwrap().text;
-    let description = v1::NodeDescription { addresses: vec!["127.0.0.1:1".into()], ..Default::default() };
+    let description = v1::NodeDescription {
+        addresses: vec!["127.0.0.1:1".into()],
+        feature_highest: muster_core::state::features::HIGHEST,
+        ..Default::default()
+    };
     let wrong = v1::JoinRequest {
         token: forged,
         name: "n2".into(),
@@ -198,7 +202,11 @@ async fn revoked_tokens_certificates_and_users_are_rejected() {
     let token = api.create_token(v1::CreateTokenRequest { uses: 1, ..Default::default() }).await.unwrap();
     let v1::CreateTokenReply { id, token, .. } = token.into_inner();
     api.revoke_token(v1::RevokeTokenRequest { request: None, id }).await.unwrap();
-    let description = v1::NodeDescription { addresses: vec!["127.0.0.1:1".into()], ..Default::default() };
+    let description = v1::NodeDescription {
+        addresses: vec!["127.0.0.1:1".into()],
+        feature_highest: muster_core::state::features::HIGHEST,
+        ..Default::default()
+    };
     let (name, description) = ("n2".to_owned(), Some(description));
     let join = v1::JoinRequest { token, name, description, ..Default::default() };
     assert_eq!(code(solo.joining().join(join).await), "MU1008");

@@ -11,7 +11,6 @@ use muster_proto::v1::cluster_client::ClusterClient;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::levels;
 use crate::solo::{Solo, meta};
 
 fn request(secret: &Secret, user: &str, role: UserRole) -> v1::CreateBearerTokenRequest {
@@ -41,7 +40,6 @@ pub async fn transport(solo: &Solo, token: &str) -> muster_api::InProcess {
 #[tokio::test]
 async fn a_token_is_checked_on_every_call_and_cannot_become_a_certificate() {
     let solo = Solo::start().await;
-    levels::raise(&solo).await;
     let mut ci = ClusterClient::new(transport(&solo, &token(&solo, "ci", UserRole::Admin).await).await);
     let caller = ci.get_caller(v1::GetCallerRequest {}).await.unwrap().into_inner();
     assert_eq!((caller.role(), &*caller.name, &*caller.authentication), (v1::UserRole::Admin, "ci", "token"));
@@ -60,7 +58,6 @@ async fn a_token_is_checked_on_every_call_and_cannot_become_a_certificate() {
 #[tokio::test]
 async fn a_retry_returns_the_same_token_and_invalid_requests_create_none() {
     let solo = Solo::start().await;
-    levels::raise(&solo).await;
     let (mut api, id) = (solo.cluster(), Some(v1::RequestId { client: 7, seq: 1 }));
     let fresh = || request(&Secret::generate().unwrap(), "ci", UserRole::Operator);
     let first = v1::CreateBearerTokenRequest { request: id, ..fresh() };
@@ -84,7 +81,6 @@ async fn a_retry_returns_the_same_token_and_invalid_requests_create_none() {
 #[tokio::test]
 async fn an_agent_that_lags_waits_for_a_new_token() {
     let solo = Solo::start().await;
-    levels::raise(&solo).await;
     let (copy, state) = watch::channel(solo.state());
     let lagging = Authorizer::new(NodeId(1), state, Default::default(), Default::default());
     let token = token(&solo, "ci", UserRole::Viewer).await;

@@ -1,116 +1,62 @@
-//! Features that older agents lack are refused until every agent of the cluster supports them.
+//! What waits for the feature level of this release.
 
+use muster_base::submit::Submit;
 use muster_core::command::Command;
 use muster_core::id::NodeId;
-use muster_core::plan::Plan;
 use muster_core::state::features;
+use muster_core::time::Timing;
 use muster_proto::v1;
-use muster_proto::v1::act_on_service_request::Act;
+use muster_test_support::PATIENCE;
 
 use crate::solo::{Solo, exec_service, meta};
 
-pub async fn raise(solo: &Solo) {
-    for (&node, known) in &solo.state().nodes {
-        let mut description = known.description.clone();
-        description.features = (features::LOWEST, features::HIGHEST);
-        solo.write(Command::DescribeNode { node, description }).await;
-    }
-    solo.write(Command::RaiseFeatures { to: features::HIGHEST }).await;
+/// Registers this release, and activates its level.
+async fn raise(solo: &Solo) {
+    let node = NodeId(1);
+    let mut description = solo.state().nodes[&node].description.clone();
+    description.features = (features::LOWEST, features::HIGHEST);
+    solo.write(Command::DescribeNode { node, description }).await;
+    solo.write_as_older_agent(Command::RaiseFeatures { to: features::HIGHEST }).await;
+}
+
+/// Applies a service, and returns the code of a refusal.
+async fn apply(solo: &Solo, service: v1::ServiceSpec) -> Result<(), String> {
+    let request = v1::ApplyRequest { services: vec![service], ..Default::default() };
+    solo.cluster().apply(request).await.map(drop).map_err(|status| meta(&status, "muster-code"))
 }
 
 #[tokio::test]
-async fn new_spec_keys_and_decisions_wait_until_all_agents_are_upgraded() {
-    let solo = Solo::start().await;
-    let mut api = solo.cluster();
-    let apply = |umask| {
-        let mut db = exec_service("db", &[]);
-        let Some(v1::task_spec::Driver::Exec(exec)) = &mut db.tasks[0].driver else { panic!("it is exec") };
-        exec.umask = umask;
-        v1::ApplyRequest { services: vec![db], ..Default::default() }
-    };
-    let act = |act| v1::ActOnServiceRequest {
-        request: None,
-        service: "db".into(),
-        act: Some(act),
-        conditions: None,
-        replace_data: false,
-    };
-    let decide = |decision: v1::RolloutDecision| act(Act::Rollout(decision.into()));
-    api.apply(apply(None)).await.unwrap();
-    let too_old = api.apply(apply(Some(0o27))).await.unwrap_err();
-    assert_eq!(meta(&too_old, "muster-code"), "MU1035");
-    for early in [decide(v1::RolloutDecision::Resume), act(Act::RollbackTo(1))] {
-        assert_eq!(meta(&api.act_on_service(early).await.unwrap_err(), "muster-code"), "MU1035");
-    }
+async fn only_new_keys_wait_for_the_end_of_an_upgrade() {
+    let solo = Solo::start_at(features::PREVIOUS).await;
+    let mut spec = muster_fixtures::service("db");
+    assert_eq!(apply(&solo, muster_wire::spec_to_proto(&spec)).await, Ok(()));
+
+    spec.tasks[0].driver.as_exec_mut().unwrap().state_directory = Some("db".to_owned());
+    spec.placement.portable_data = ["db".to_owned()].into();
+    assert_eq!(apply(&solo, muster_wire::spec_to_proto(&spec)).await, Err("MU1035".to_owned()));
+    assert_eq!(solo.handles.raft.status().snapshot, None, "neither a creation nor a change is a raise");
+
     raise(&solo).await;
-    api.apply(apply(Some(0o27))).await.unwrap();
-    let list = v1::ListServicesRequest { with_kept: true, ..Default::default() };
-    let listed = api.list_services(list).await.unwrap().into_inner().services;
-    let former: Vec<&str> =
-        listed[0].kept.iter().flat_map(|kept| &kept.spec).map(|s| s.name.as_str()).collect();
-    assert_eq!((former, listed[0].former), (vec!["db"], 1));
-    let resumed = api.act_on_service(decide(v1::RolloutDecision::Resume)).await.unwrap().into_inner();
-    assert_eq!(
-        (resumed.changed, resumed.message.as_str()),
-        (false, "service db has no rollout waiting for a decision")
-    );
-    let reverted = api.act_on_service(decide(v1::RolloutDecision::Revert)).await.unwrap().into_inner();
-    assert!(reverted.changed, "{reverted:?}");
-    assert!(
-        !api.apply(v1::ApplyRequest { dry_run: true, ..apply(None) })
-            .await
-            .unwrap()
-            .into_inner()
-            .plan
-            .unwrap()
-            .changes
-    );
+    assert_eq!(apply(&solo, muster_wire::spec_to_proto(&spec)).await, Ok(()));
     solo.stop().await;
 }
 
 #[tokio::test]
-async fn drain_and_move_return_their_plan_and_a_dry_run_changes_nothing() {
-    let solo = Solo::start().await;
-    let mut api = solo.cluster();
-    api.apply(v1::ApplyRequest { services: vec![exec_service("db", &[])], ..Default::default() })
-        .await
-        .unwrap();
-    let to = |to: &str, failover| v1::MoveRequest {
-        service: "db".into(),
-        to: to.into(),
-        failover,
-        ..Default::default()
-    };
-    let nothing = api.r#move(to("", false)).await.unwrap_err();
-    assert_eq!(meta(&nothing, "muster-code"), "MU1005");
-    let session = solo.open_session().await;
-    solo.place("db", session).await;
-    let stays = api.r#move(to("n1", false)).await.unwrap().into_inner();
-    assert_eq!((stays.changed, stays.message.as_str()), (false, "instance db/0 is already on n1"));
-    assert_eq!(stays.revision, solo.revision());
-    let nowhere = api.r#move(to("", false)).await.unwrap_err();
-    assert_eq!(meta(&nowhere, "muster-code"), "MU2015");
+async fn an_older_state_takes_only_registrations_until_it_is_raised_and_then_gets_a_snapshot() {
+    let solo = Solo::start_at(features::PREVIOUS - 1).await;
+    assert_eq!(apply(&solo, exec_service("db", &[])).await, Err("MU1035".to_owned()));
 
-    let is_drained = || solo.handles.published.state.borrow().nodes[&NodeId(1)].drain.is_some();
-    for dry_run in [true, false] {
-        let before = solo.revision();
-        let drain = v1::DrainRequest { node: "n1".into(), dry_run, ..Default::default() };
-        let reply = api.drain(drain).await.unwrap().into_inner();
-        assert_eq!((is_drained(), reply.revision > before), (!dry_run, !dry_run), "{reply:?}");
-    }
-    let again = api.drain(v1::DrainRequest { node: "n1".into(), ..Default::default() }).await.unwrap();
-    assert!(!again.into_inner().changes);
-    // Its host is lost, and the service with it. Moving it is a failover, which must be requested explicitly.
-    solo.write(Command::Fenced { session, plan: Plan::default(), last_heartbeat: None }).await;
-    for (failover, code) in [(false, "MU2013"), (true, "MU2015")] {
-        assert_eq!(meta(&api.r#move(to("", failover)).await.unwrap_err(), "muster-code"), code);
-    }
-    let even = api.rebalance(v1::RebalanceRequest::default()).await.unwrap().into_inner();
-    assert_eq!(even.summary, "nothing to move: the cluster is balanced");
-    let leads = v1::HandOverRequest { to: "n1".into() };
-    let leads = api.transfer_leader(leads).await.unwrap().into_inner();
-    assert_eq!((leads.message.as_str(), leads.revision), ("n1 is already the leader", solo.revision()));
-    let alone = api.transfer_leader(v1::HandOverRequest::default()).await.unwrap_err();
-    assert_eq!(meta(&alone, "muster-code"), "MU2008");
+    let (early, ()) =
+        tokio::join!(biased; solo.handles.proposer.submit(Command::SetTiming(Timing::WAN)), raise(&solo));
+    let raised = solo.state().modified_revision.all;
+    assert!(early.unwrap().revision > raised, "a command of the agent has preceded the raise");
+    assert_eq!(apply(&solo, exec_service("db", &[])).await, Ok(()));
+
+    let snapshot = async {
+        while solo.handles.raft.status().snapshot.is_none_or(|snapshot| snapshot.index < raised.0) {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, snapshot).await.unwrap();
     solo.stop().await;
 }

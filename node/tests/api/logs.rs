@@ -84,7 +84,15 @@ async fn past_output_is_limited_to_placed_or_failed_instances_if_any() {
     let slot = SlotId { service: ServiceName::new("web").unwrap(), index: 0 };
     let (node, session, why) =
         (NodeId(1), Some(session), StopCause::Failed { message: String::new(), restarts: 0 });
-    solo.write(Command::Stopped(Stopped { slot, node, session, generation, guard_boot: None, why })).await;
+    solo.write(Command::Stopped(Stopped {
+        slot,
+        node,
+        session,
+        generation,
+        guard_boot: Some(muster_core::id::BootId(1)),
+        why,
+    }))
+    .await;
     assert_eq!(read_logs(&solo, of_web()).await, "a b", "its last words");
     let (other, _copy) = solo.follower(NodeId(99)).await;
     assert_eq!(read_logs_from(&other, LogsRequest { local_only: true, ..of_web() }).await, "");

@@ -250,6 +250,7 @@ pub async fn join_request(solo: &Solo, name: &str) -> v1::JoinRequest {
         name: name.to_owned(),
         description: Some(v1::NodeDescription {
             addresses: vec!["127.0.0.1:1".into()],
+            feature_highest: muster_core::state::features::HIGHEST,
             ..Default::default()
         }),
         role: v1::Role::Worker.into(),

@@ -5,7 +5,6 @@ use muster_proto::outcome::{NOT_APPLIED, OUTCOME_KEY, is_recorded_refusal, may_b
 use muster_proto::v1;
 use muster_proto::v1::act_on_node_request::Act;
 
-use crate::levels;
 use crate::solo::{Solo, meta};
 
 fn id(client: u64) -> v1::RequestId {
@@ -25,7 +24,6 @@ fn on_node(client: u64, act: Act) -> v1::ActOnNodeRequest {
 async fn a_retry_gets_its_result_although_the_request_is_no_longer_valid() {
     let solo = Solo::start().await;
     solo.node("n2", Role::Worker).await;
-    levels::raise(&solo).await;
     let mut api = solo.cluster();
     let drain = v1::DrainRequest { request: Some(id(1)), node: "n2".into(), ..Default::default() };
     let drained = api.drain(drain.clone()).await.unwrap().into_inner();

@@ -11,7 +11,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status};
 
 use crate::solo::{Solo, meta};
-use crate::{bearer, levels, scopes};
+use crate::{bearer, scopes};
 
 /// Each method, and the callers that may call it.
 const ALLOWED_CALLERS: &[(&str, &str)] = &[
@@ -197,7 +197,6 @@ async fn each_method_admits_exactly_the_callers_in_the_table() {
 #[tokio::test]
 async fn a_bearer_token_has_the_rights_of_a_certificate_with_its_role() {
     let solo = Solo::start().await;
-    levels::raise(&solo).await;
     for role in [UserRole::Viewer, UserRole::Operator, UserRole::Admin] {
         let transport = bearer::transport(&solo, &bearer::token(&solo, role.as_str(), role).await).await;
         for (method, allowed) in ALLOWED_CALLERS.iter().filter(|(method, _)| !method.starts_with("Joining/"))

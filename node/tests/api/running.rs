@@ -49,7 +49,6 @@ fn service(name: &str, count: u32, tasks: &[&str]) -> ServiceSpec {
 async fn calls_reach_each_selected_task_once_on_any_host() {
     let [first, second] = Solo::pair().await;
     let guards = [&first, &second].map(Guard::start);
-    crate::levels::raise(&first).await;
     let services = vec![service("web", 2, &["main", "side"]), service("job", 1, &["main"])];
     first.write(Command::PutServices { services, if_revision: None }).await;
     until("both have a session", async || first.state().sessions.len() == 2).await;

@@ -11,13 +11,12 @@ use muster_proto::v1::act_on_service_request::Act;
 use muster_proto::v1::cluster_client::ClusterClient;
 use tonic::Status;
 
+use crate::bearer;
 use crate::solo::{Solo, exec_service, meta, until};
-use crate::{bearer, levels};
 
 /// Starts an agent with the services `mine` and `other`.
 pub async fn start() -> Solo {
     let solo = Solo::start().await;
-    levels::raise(&solo).await;
     let services = vec![exec_service("mine", &[]), exec_service("other", &[])];
     solo.cluster().apply(v1::ApplyRequest { services, ..Default::default() }).await.unwrap();
     solo

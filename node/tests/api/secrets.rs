@@ -223,7 +223,6 @@ async fn only_an_ingress_node_gets_certificates_and_only_those_of_routes() {
     apply.services[0].named_ports =
         vec![v1::NamedPort { name: "http".into(), port: 8080, route, ..Default::default() }];
     let (worker, credentials) = solo.node("w", Role::Worker).await;
-    crate::levels::raise(&solo).await;
     api.apply(apply).await.unwrap();
     let mut link = NodeLinkClient::new(solo.with(credentials));
     let ask = |name: &str| v1::GetSecretsRequest {

@@ -35,7 +35,7 @@ use muster_cluster::secrets::keeper::Keeper;
 use muster_cluster::session_health::Healths;
 use muster_core::command::{
     AddNode, AuthorityKey, Bootstrap, Command, NewAuthority, NewCertificate, NodeDescription, OpenSession,
-    Role, SessionKey, TokenGrant, UserRole,
+    Proposal, Role, SessionKey, TokenGrant, UserRole,
 };
 use muster_core::id::{
     BootId, ClusterId, Incarnation, NodeId, NodeName, ServiceName, SessionId, SlotId, UserName,
@@ -43,7 +43,7 @@ use muster_core::id::{
 use muster_core::lease::voter::VoterIdentity;
 use muster_core::plan::{Action, ActionKind, Plan, Target};
 use muster_core::spec::Enforcement;
-use muster_core::state::State;
+use muster_core::state::{State, features};
 use muster_core::time::Timing;
 use muster_host::guard_link::door::LocalGuard;
 use muster_proto::v1;
@@ -194,15 +194,21 @@ impl Solo {
         Self::start_as(ME).await
     }
 
+    /// The same with a cluster that an agent of this feature level has created.
+    pub async fn start_at(level: u32) -> Self {
+        Self::found(ME, Timing::FAST, level).await
+    }
+
     /// The same with an API that identifies as the node `me`. For any other node, it forwards calls to the leader, and so
     /// receives them itself.
     pub async fn start_as(me: NodeId) -> Self {
-        Self::found(me, Timing::FAST).await
+        Self::found(me, Timing::FAST, features::HIGHEST).await
     }
 
     /// The voter n1 and the standby n2. Their Raft timeouts are long, so that a busy machine causes no election.
     pub async fn pair() -> [Self; 2] {
-        let (first, (listener, address)) = (Self::found(ME, Timing::WAN).await, listening().await);
+        let (first, (listener, address)) =
+            (Self::found(ME, Timing::WAN, features::HIGHEST).await, listening().await);
         let (id, _) = first.node_at("n2", Role::Auto, &address).await;
         let peer = Peer { name: "n2".into(), addresses: vec![address.clone()] };
         let member =
@@ -213,12 +219,12 @@ impl Solo {
         [first, second]
     }
 
-    async fn found(me: NodeId, timing: Timing) -> Self {
+    async fn found(me: NodeId, timing: Timing, level: u32) -> Self {
         let authority = Authority::generate(CLUSTER, clock::wall_now()).unwrap().into();
         let (listener, address) = listening().await;
         let solo =
             Self::launch(Member { id: ME, name: "n1", timing, authority, address }, me, listener).await;
-        tokio::time::timeout(PATIENCE, solo.make_cluster()).await.expect("the cluster is made in time");
+        tokio::time::timeout(PATIENCE, solo.make_cluster(level)).await.expect("the cluster is made in time");
         solo
     }
 
@@ -293,7 +299,18 @@ impl Solo {
         }
     }
 
-    async fn make_cluster(&self) {
+    /// Applies a command, whatever the feature level is.
+    pub async fn write_as_older_agent(&self, command: Command) {
+        let proposal = Proposal {
+            stamp: Default::default(),
+            request: Default::default(),
+            actor: "test".into(),
+            command,
+        };
+        self.handles.proposer.propose_here(&muster_wire::encode_proposal(&proposal)).await.unwrap().unwrap();
+    }
+
+    async fn make_cluster(&self, level: u32) {
         let addresses = vec![self.address.clone()];
         let peer = Peer { name: "n1".into(), addresses: addresses.clone() };
         self.handles.raft.initialize_single(peer).await.unwrap();
@@ -302,7 +319,11 @@ impl Solo {
             name: "solo".into(),
             incarnation: Incarnation(1),
             timing: Timing::FAST,
-            node: NodeDescription { addresses, ..NodeDescription::default() },
+            node: NodeDescription {
+                addresses,
+                features: (features::LOWEST, level),
+                ..NodeDescription::default()
+            },
             node_name: NodeName::new("n1").unwrap(),
         };
         self.handles.proposer.submit(Command::Bootstrap(bootstrap)).await.unwrap();
@@ -311,7 +332,7 @@ impl Solo {
             introduction: None,
             key: AuthorityKey(self.authority.key_der().into()),
         };
-        self.handles.proposer.submit(Command::AddAuthority(authority)).await.unwrap();
+        self.write_as_older_agent(Command::AddAuthority(authority)).await;
         let mut state = self.handles.published.state.clone();
         state.wait_for(|state| !state.authorities.is_empty() && state.membership.contains(ME)).await.unwrap();
     }

@@ -16,7 +16,6 @@ use muster_proto::v1::act_on_volume_request::Act;
 use muster_proto::v1::administer_volume_request::Act as AdminAct;
 use serde_json::json;
 
-use crate::levels;
 use crate::solo::{Solo, meta};
 
 type Reply = Result<v1::ActReply, tonic::Status>;
@@ -49,7 +48,6 @@ impl Git {
             let (node, _) = solo.node(&format!("n{number}"), Role::Worker).await;
             solo.open_session_of(node).await;
         }
-        levels::raise(&solo).await;
         Self(solo)
     }
 

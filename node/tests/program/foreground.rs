@@ -67,7 +67,7 @@ impl Task {
     /// Requests a reload as the agent does; `None` if the process with that ID does not listen.
     fn reload_as(&self, pid: i32) -> Option<Result<(), String>> {
         let reload = async {
-            let client = Client::connect(&[self.folder.path().display().to_string()], pid).await.unwrap()?;
+            let client = Client::connect(&self.folder.path().display().to_string(), pid).await.unwrap()?;
             Some(client.reload().await.map_err(|error| error.to_string()))
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

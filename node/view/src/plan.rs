@@ -68,7 +68,7 @@ pub struct Refusal {
     pub score: i64,
     /// The components of the score.
     pub scores: Vec<String>,
-    /// The same components as fields. Agents of version 0.3.0 send none.
+    /// The same components as fields.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub factors: Vec<ScoreFactor>,
 }

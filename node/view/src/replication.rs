@@ -314,7 +314,6 @@ impl From<pb::ReplicationStatus> for Replication {
             failover_paused: wire.failover_paused,
             can_fail_over: wire.can_fail_over,
             failover_obstacle: some(&wire.failover_obstacle),
-            // An older agent sends none.
             failover_readiness: some(&wire.failover_readiness)
                 .map_or(FailoverReadiness::Undetermined, |it| it.as_str().into()),
             failed_probes: wire.failed_probes,

@@ -61,13 +61,13 @@ pub struct Cluster {
     pub warnings: Vec<String>,
     /// Problems on hosts. All but the advisory ones are also in `warnings`.
     pub problems: Vec<Problem>,
-    /// The settings for voters; null from older agents.
+    /// The settings for voters.
     pub voting: Option<Voting>,
     /// The pause in effect; null if there is none.
     pub pause: Option<Pause>,
-    /// The settings for certificate orders; null from older agents.
+    /// The settings for certificate orders.
     pub acme: Option<AcmeSettings>,
-    /// The settings for ingress nodes; null from older agents.
+    /// The settings for ingress nodes.
     pub ingress: Option<IngressSettings>,
 }
 

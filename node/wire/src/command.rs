@@ -35,19 +35,17 @@ use crate::{
     task_file, voting,
 };
 
-/// Agents that do not know the feature level which it activates have to stop at this entry.
+/// Logs have the commands that activate a lower feature level in other fields.
+const FIRST_LEVEL_IN_NEW_FIELDS: u32 = 5;
+
 fn founding_to_proto(bootstrap: &Bootstrap) -> Wire {
-    let wire = if bootstrap.node.features.1 >= features::LEVEL_5_HOST_PROBES {
-        Wire::Found
-    } else {
-        Wire::Bootstrap
-    };
+    let wire =
+        if bootstrap.node.features.1 >= FIRST_LEVEL_IN_NEW_FIELDS { Wire::Found } else { Wire::Bootstrap };
     wire(bootstrap_to_proto(bootstrap))
 }
 
-/// The same for a feature level that is activated later.
 fn raise_to_proto(to: u32) -> Wire {
-    let wire = if to >= features::LEVEL_5_HOST_PROBES { Wire::RaiseRules } else { Wire::RaiseFeatures };
+    let wire = if to >= FIRST_LEVEL_IN_NEW_FIELDS { Wire::RaiseRules } else { Wire::RaiseFeatures };
     wire(v1::RaiseFeatures { to })
 }
 
@@ -79,6 +77,7 @@ pub(crate) fn command_to_proto(command: &Command) -> Wire {
         Command::ReportHost { node, report } => report_to_proto(*node, report),
         Command::CorrectClock { to } => Wire::CorrectClock(v1::CorrectClock { to_ms: to.0 }),
         Command::RaiseFeatures { to } => raise_to_proto(*to),
+        Command::ForceRaise { to } => Wire::ForceRaise(v1::RaiseFeatures { to: *to }),
         Command::ApplyPlan(plan) => Wire::ApplyPlan(plan_to_proto(plan)),
         Command::Stopped(stopped) => Wire::Stopped(stopped_to_proto(stopped)),
         Command::Observe(seen) => Wire::Observe(observation_to_proto(seen)),
@@ -267,7 +266,10 @@ pub(crate) fn command_from_proto(command: Wire) -> Result<Command, DecodeError> 
         Wire::NotePaths(note) => note_from_proto(note),
         Wire::ReportHost(report) => host_report::command_from_proto(report)?,
         Wire::CorrectClock(correct) => Command::CorrectClock { to: Timestamp(correct.to_ms) },
-        Wire::RaiseFeatures(raise) | Wire::RaiseRules(raise) => raise_from_proto(&raise)?,
+        Wire::RaiseFeatures(raise) | Wire::RaiseRules(raise) => {
+            Command::RaiseFeatures { to: known_level(raise.to)? }
+        }
+        Wire::ForceRaise(raise) => Command::ForceRaise { to: known_level(raise.to)? },
         Wire::ApplyPlan(plan) => Command::ApplyPlan(plan_from_proto(plan)?),
         Wire::Stopped(stopped) => Command::Stopped(stopped_from_proto(stopped)?),
         Wire::Observe(seen) => Command::Observe(observation_from_proto(seen)?),
@@ -331,16 +333,12 @@ fn put_from_proto(put: v1::PutServices) -> Result<Command, DecodeError> {
 
 fn founding_from_proto(found: v1::Bootstrap) -> Result<Command, DecodeError> {
     let bootstrap = bootstrap_from_proto(found)?;
-    if bootstrap.node.features.1 > features::HIGHEST {
-        Err(DecodeError::UnknownRules)
-    } else {
-        Ok(Command::Bootstrap(bootstrap))
-    }
+    known_level(bootstrap.node.features.1)?;
+    Ok(Command::Bootstrap(bootstrap))
 }
 
-fn raise_from_proto(raise: &v1::RaiseFeatures) -> Result<Command, DecodeError> {
-    let to = raise.to;
-    if to > features::HIGHEST { Err(DecodeError::UnknownRules) } else { Ok(Command::RaiseFeatures { to }) }
+fn known_level(level: u32) -> Result<u32, DecodeError> {
+    if level > features::HIGHEST { Err(DecodeError::UnknownRules) } else { Ok(level) }
 }
 
 fn scale_from_proto(scale: &v1::ScaleService) -> Result<Command, DecodeError> {

@@ -8,8 +8,8 @@ pub(crate) mod write;
 
 use crate::error::DecodeError;
 
-/// The highest version of the records; this Muster reads it and older ones. Versions 2 to 6 have the records of version 1, for a
-/// state at a feature level that older agents do not know: they refuse it rather than continue at the old level. Version 7 adds
+/// The highest version of the records; this Muster reads it and older ones. Versions 2 to 6 have the records of version 1.
+/// Version 7 adds
 /// the records of feature level 9. Version 8 adds the replica sets of promotable services, version 9 bearer tokens and hooks,
 /// version 10 named ports, autoscaling and files, version 11 jobs and sandboxes, version 12 the fields of feature level 14,
 /// version 13 those of level 15, version 14 those of level 16, version 15 the backup repository, version 16 the reboots of nodes,

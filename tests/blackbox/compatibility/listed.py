@@ -17,29 +17,14 @@ class Listed:
         return bool(re.fullmatch(".*".join(map(re.escape, self.pattern.split("*"))), line))
 
 
-_SCHEMAS = ("schema", "openapi")
-_DERIVED = "The key has a default now. Files that state it keep their meaning, and Muster still prints it."
 _AFTER_REMOVAL = ("faulty", "paused", "crashing", "node_lost", "no_quorum")
 _UNUSED_DATA = "The data of a removed database is new advice, which does not change the exit status."
+_DURATIONS = "Files and options have one syntax for durations, with fractions, and with the units in descending order."
 
 LISTED: list[Listed] = [
     Listed(_AFTER_REMOVAL, "*[data_unused orders*]: absent -> *", _UNUSED_DATA),
-    Listed(
-        _SCHEMAS,
-        '*Entry.properties.env.additionalProperties.anyOf.1.$ref: "*/SecretEntry" -> "*/VariableEntry"',
-        "The new table has the key secret with the same meaning, and further optional keys.",
-    ),
-    Listed(_SCHEMAS, "*.DatabaseEntry.required[password]: true -> absent", _DERIVED),
-    Listed(_SCHEMAS, "*.PostgresEntry.required[data]: true -> absent", _DERIVED),
-    Listed(_SCHEMAS, "*.PostgresEntry.required[password]: true -> absent", _DERIVED),
-    Listed(_SCHEMAS, "*.PostgresEntry.properties.tls.*", "The key also takes a Boolean. Muster still prints a table."),
-    Listed(_SCHEMAS, "*.TlsEntry.required[*]: true -> absent", "The new key authority replaces both files."),
-    Listed(_SCHEMAS, "*.TaskEntry.required[name]: true -> absent", _DERIVED),
-    Listed(
-        _SCHEMAS,
-        '*.DatabaseEntry.properties.alternate_password.*$ref: "*/SecretEntry" -> "*/AlternateEntry"',
-        "The new table has the same key, which is now optional.",
-    ),
+    Listed(("schema", "openapi"), '*.pattern: "^*[0-9]+*ms*" -> "^*([0-9]+d)?*"', _DURATIONS),
+    Listed(("openapi",), "*.minLength: absent -> 2", _DURATIONS),
 ]
 
 

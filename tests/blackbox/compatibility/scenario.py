@@ -104,7 +104,7 @@ def _running(cluster: Cluster) -> None:
 
 
 def _task_name() -> str:
-    """Up to 0.4.0, the name of a runner's socket lacks the cluster, and concurrent tests share one network."""
+    """Returns a name that no concurrent test uses."""
     return f"a{secrets.token_hex(8)}"
 
 

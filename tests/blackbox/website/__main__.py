@@ -29,7 +29,7 @@ _EPILOG = """events:
 
 examples:
   just bench-site                          all events
-  just bench-site crash --released 0.4.0   one event, beside a release
+  just bench-site crash --released 0.6.0   one event, beside a release
 
 The exit status is 1 if a write was lost or an event could not be measured. A missed budget does not change it."""
 
@@ -45,7 +45,7 @@ def parse_arguments() -> argparse.Namespace:
     )
     parser.add_argument("events", nargs="*", metavar="EVENT", help="the events to measure (default: all)")
     # The oldest release lacks keys of the site. It serves only as the start of an upgrade.
-    parser.add_argument("--released", choices=list(RELEASES)[1:], help="also measure this release")
+    parser.add_argument("--released", choices=list(RELEASES), help="also measure this release")
     parser.add_argument("--only-released", action="store_true", help="do not measure the programs under test")
     parser.add_argument("--out", type=Path, default=TARGET_DIR / "bench-site", help="directory for JSON and logs")
     options = parser.parse_args()
@@ -67,7 +67,7 @@ def measure(events: Sequence[Event], version: Version, installed: Version, out: 
                     cluster.close()
                     print(f"deploying the site on {installed.name}", flush=True)
                     site = Deployment(cluster.enter_context(Servers(installed)), event.setting == "pooled")
-                    site.install(installed)
+                    site.install()
                 trial = Trial(site, version)
                 event.run(trial)
                 log.write_text(site.servers.logs())
@@ -91,7 +91,8 @@ def measure_all(options: argparse.Namespace, scratch: Path) -> Iterator[Row]:
         for version in versions:
             installed = version
             if setting == "previous":
-                assert version.predecessor, f"no release precedes {version.name}"
+                if not version.predecessor:
+                    continue
                 installed = software.released(version.predecessor, scratch)
             yield from measure(events, version, installed, options.out)
 

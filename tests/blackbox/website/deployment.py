@@ -1,6 +1,5 @@
 """Deploys the site and its releases, and returns it to the same starting position before each event."""
 
-import copy
 import json
 import re
 import secrets
@@ -9,13 +8,12 @@ import subprocess
 import tomllib
 from typing import Any
 
-from cluster import run
 from hosts import VIRTUAL_IP
 from postgres_disks import BIN
 from routes import Authority
-from support import RELEASES, REPOSITORY, wait_for
+from support import REPOSITORY, wait_for
 from website.servers import Server, Servers
-from website.software import SOURCE, VENV, Version
+from website.software import SOURCE, VENV
 
 HOST = "site.test"
 APPLICATION = ("web", "worker")
@@ -25,16 +23,9 @@ LIMIT = 170
 _GUIDE = "docs/how-to/deploy-an-application.md"
 # The secrets of the database's two login roles.
 _PASSWORDS = {"site": "db-site-password", "site_alt": "db-site-alt-password"}
-_LONG_NAMES = {
-    "db-password-alt": _PASSWORDS["site_alt"],
-    "db-password": _PASSWORDS["site"],
-    "/var/lib/postgresql/site": "/var/lib/postgresql/db",
-}
 # The names in deploy/examples/pgbouncer.toml, and their replacements.
 _POOL_NAMES = {"orders-app": _PASSWORDS["site"], "orders-gate": "gate-key", "orders-pool": "pool", "orders": "site"}
 _PGBACKREST = "pgbackrest --config=/srv/pgbackrest.conf --stanza=db"
-# The releases that have no release commands, automatic ports, alternate passwords or dumps.
-_OLD_VERSIONS = ("0.3.0", "0.4.0")
 
 
 def _files(page: str) -> list[str]:
@@ -45,7 +36,7 @@ def _by_name(*files: str) -> dict[str, Any]:
     return {each["name"]: each for file in files for each in tomllib.loads(file)["service"]}
 
 
-def _short_services() -> dict[str, Any]:
+def _written_services() -> dict[str, Any]:
     """Returns the databases of the guide's file, and the services of its section for processes."""
     # No release of this site changes a package, so one virtual environment suffices.
     page = (REPOSITORY / _GUIDE).read_text().replace("/srv/releases/1/venv/", "/srv/venv/")
@@ -56,41 +47,18 @@ def _short_services() -> dict[str, Any]:
     return services
 
 
-def _long_services() -> dict[str, Any]:
-    """Returns the services of the last guide without short forms, with the names that those derive."""
-    file = _files(run("git", "-C", REPOSITORY, "show", f"{RELEASES['0.5.0']}:{_GUIDE}").stdout)[0]
-    for old, new in _LONG_NAMES.items():
-        file = file.replace(old, new)
-    return _by_name(file)
-
-
-def _guide_services(is_short: bool) -> dict[str, Any]:
+def _guide_services() -> dict[str, Any]:
     """Returns the services of the guide, with a certificate, an archive and an address.
 
     Set no timeout or threshold here: the benchmark measures the defaults.
     """
-    services = _short_services() if is_short else _long_services()
+    services = _written_services()
     services["web"]["port"][0] |= {"host": HOST, "certificate": {"secret": "certificate"}}
     services["db"]["task"][0]["postgres"] |= {
         "archive_command": f"{_PGBACKREST} archive-push %p",
         "restore_command": f"{_PGBACKREST} archive-get %f %p",
     }
     return services | {"address": {"name": "address", "task": [{"name": "vip", "vip": {"address": VIRTUAL_IP}}]}}
-
-
-def _remove_new_keys(services: dict[str, Any]) -> None:
-    """Declares the site as the old versions need it: with a fixed port, one login role, and a job for migrations."""
-    web, task = services["web"], services["web"]["task"][0]
-    job = {"name": "migrate", "exec": copy.deepcopy(task["exec"]) | {"command": task.pop("release")}}
-    services["migrate"] = {"name": "migrate", "mode": "job", "task": [job]}
-    web["port"][0]["port"] = 8080
-    task["exec"]["command"] = [word.replace("${PORT}", "8080") for word in task["exec"]["command"]]
-    task["health"] = {"http": "http://127.0.0.1:8080/health/"}
-    del services["db"]["task"][0]["postgres"]["databases"]["site"]["alternate_password"]
-    for command in ("dump", "load"):
-        del services["redis"]["task"][0]["role"][command]
-    for name in APPLICATION:
-        del services[name]["placement"]
 
 
 class Deployment:
@@ -108,44 +76,32 @@ class Deployment:
         # The source of the newest release.
         self.release = servers.dir / "releases/1/blog"
 
-    def _add_pooler(self, is_short: bool) -> None:
+    def _add_pooler(self) -> None:
         example = (REPOSITORY / "deploy/examples/pgbouncer.toml").read_text()
         for old, new in _POOL_NAMES.items():
             example = example.replace(old, new)
         database, self._services["pool"] = tomllib.loads(example)["service"]
         self._services["db"]["task"].append(database["task"][-1])
-        if is_short:
-            url = {"secret": _PASSWORDS["site"], "format": "postgresql://site:{}@127.0.0.1:6432/site"}
-            for name in APPLICATION:
-                self._services[name]["task"][0]["exec"]["env"]["DATABASE_URL"] = url
+        url = {"secret": _PASSWORDS["site"], "format": "postgresql://site:{}@127.0.0.1:6432/site"}
+        for name in APPLICATION:
+            self._services[name]["task"][0]["exec"]["env"]["DATABASE_URL"] = url
 
-    def install(self, version: Version) -> None:
-        """Starts all services, without the keys that the installed version lacks."""
-        is_short = version.deploy == REPOSITORY / "deploy"
-        self._services = _guide_services(is_short)
+    def install(self) -> None:
+        """Starts all services."""
+        self._services = _guide_services()
         if self._pooled:
-            self._add_pooler(is_short)
-        declares_databases = version.name != "0.3.0"
-        if version.name in _OLD_VERSIONS:
-            _remove_new_keys(self._services)
-        names = ["gate-key"] if is_short else ["gate-key", "db-replication", _PASSWORDS["site_alt"], "redis-password"]
-        values = {name: secrets.token_hex() for name in names}
+            self._add_pooler()
+        values = {"gate-key": secrets.token_hex()}
         # The script that creates the content needs this password.
         values |= {_PASSWORDS["site"]: self._password, "certificate": self.authority.issue(HOST)}
         for name, value in values.items():
             self.servers.ctl("secret", "create", name, input=value)
         (self.servers.dir / "site.env").write_text("".join(f"{line}\n" for line in self._variables))
         shutil.copytree(SOURCE / "blog", self.release)
-        if not declares_databases:
-            del self._services["db"]["task"][0]["postgres"]["databases"]
-            del self._services["redis"]["task"][0]["role"]["probe"]
         self.apply(*(name for name in self._services if name not in APPLICATION), wait=False)
         self.make_migrations()
         pgbackrest = _PGBACKREST.split()
         wait_for(lambda: [self.primary("db").as_postgres(*pgbackrest, "stanza-create")], "the archive", LIMIT)
-        if not declares_databases:
-            self.sql(f"CREATE ROLE site LOGIN PASSWORD '{self._password}'", "postgres")
-            self.sql("CREATE DATABASE site OWNER site", "postgres")
         wait_for(lambda: self.sql("SELECT 1"), "the site's database", LIMIT)
         self.deploy()
         self._python("blog.content")
@@ -171,27 +127,16 @@ class Deployment:
         self._python("django", "makemigrations", "blog", variables=("PGPORT=1",))
 
     def deploy(self) -> None:
-        """Applies the newest release. The old versions first run its migrations as a job."""
-        if "migrate" in self._services:
-            self.apply("migrate")
-            self.operate("job", "run", "migrate", "--wait")
+        """Applies the newest release."""
         self.apply(*APPLICATION)
 
     def rotate_password(self) -> bool:
-        """Rotates the database's password as the version's manual says. Returns whether the last command succeeded."""
-        if "migrate" in self._services:
-            arguments = [_PASSWORDS["site"], "--restart"]
-        else:
-            old, self._role = self._role, next(role for role in _PASSWORDS if role != self._role)
-            for name in APPLICATION:
-                variables = self._services[name]["task"][0]["exec"]["env"]
-                if "DATABASE_URL" in variables:
-                    variables["DATABASE_URL"] = {"url": f"db/{self._role}"}
-                else:
-                    variables |= {"PGUSER": self._role, "PGPASSWORD": {"secret": _PASSWORDS[self._role]}}
-            self.apply(*APPLICATION)
-            arguments = [_PASSWORDS[old]]
-        return self.operate("secret", "set", *arguments, input=secrets.token_hex(), check=False).returncode == 0
+        """Rotates the database's password as the manual says. Returns whether the last command succeeded."""
+        old, self._role = self._role, next(role for role in _PASSWORDS if role != self._role)
+        for name in APPLICATION:
+            self._services[name]["task"][0]["exec"]["env"]["DATABASE_URL"] = {"url": f"db/{self._role}"}
+        self.apply(*APPLICATION)
+        return self.operate("secret", "set", _PASSWORDS[old], input=secrets.token_hex(), check=False).returncode == 0
 
     def _python(self, *arguments: str, variables: tuple[str, ...] = ()) -> None:
         environment = [*self._variables, "PGUSER=site", f"PGPASSWORD={self._password}", *variables]

@@ -52,7 +52,7 @@ def main() -> int:
     version = software.current()
     with Servers(version) as servers, ThreadPoolExecutor(CLIENTS) as threads:
         site, stopping = Deployment(servers, pooled=False), threading.Event()
-        site.install(version)
+        site.install()
         site.wait_recovered()
         cursor = servers.ctl_lines("events", "--limit", "1")[-1]["cursor"]
         visitors = Visitors(servers.client, site.authority.context())

@@ -38,7 +38,7 @@ def released(name: str, scratch: Path) -> Version:
     commit, names = RELEASES[name], [None, *RELEASES]
     run("git", "-C", REPOSITORY, "archive", f"--prefix={name}/", "-o", scratch / "deploy.tar", commit, "deploy")
     run("tar", "-C", scratch, "-xf", scratch / "deploy.tar")
-    programs = released_program("muster", commit).parent
+    programs = released_program("muster").parent
     return Version(name, programs, scratch / name / "deploy", names[names.index(name) - 1])
 
 

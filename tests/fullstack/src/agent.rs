@@ -245,7 +245,7 @@ impl GuardConnector for SimGuardConnector {
         .boxed()
     }
 
-    fn connect_runner<'a>(&'a self, _: &'a [String], pid: i32) -> BoxFuture<'a, std::io::Result<Connection>> {
+    fn connect_runner<'a>(&'a self, _: &'a str, pid: i32) -> BoxFuture<'a, std::io::Result<Connection>> {
         async move {
             let stream = self.network.connect(self.place.ip(), self.place.runner(pid)).await?;
             Ok(Connection::new(stream))

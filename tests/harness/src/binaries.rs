@@ -1,8 +1,8 @@
 //! Locates Muster's binaries relative to the test executable, and checks the prerequisites of real-process tests.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitCode};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use libtest_mimic::{Arguments, Conclusion};
 
@@ -56,20 +56,6 @@ impl Binaries {
         };
         tested_commits()?.into_iter().map(binaries).collect()
     }
-}
-
-/// Starts the program that keeps the inits of 0.5.0 and older from hanging the machine. It exits with this process.
-///
-/// # Errors
-/// If it cannot be started.
-pub fn demote_spinning_inits() -> Result<(), HarnessError> {
-    static STARTED: Mutex<Option<Child>> = Mutex::new(None);
-    let mut started = STARTED.lock().unwrap_or_else(PoisonError::into_inner);
-    if started.is_none() {
-        let program = include_str!("../../blackbox/demote_released.py");
-        *started = Some(tool::spawn_lasting("python3", &["-c", program], Path::new("/dev/null"))?);
-    }
-    Ok(())
 }
 
 /// Returns the commits of the tested releases, newest first.

@@ -43,7 +43,7 @@ impl Verb {
             | Self::Uncordon(it)
             | Self::Node { verb: NodeVerb::Cordon(it) | NodeVerb::Uncordon(it) } => it.conditions,
             Self::Node { verb: NodeVerb::Maintenance { conditions, .. } } => *conditions,
-            // A dry run of a drain is part of its own request, which older agents know too.
+            // A dry run of a drain is part of its own request.
             Self::Drain(it) => ConditionArgs { dry_run: false, if_revision: it.if_revision },
             _ => ConditionArgs::default(),
         }

@@ -174,8 +174,7 @@ impl Client {
         while !all.next.is_empty() {
             request.after = std::mem::take(&mut all.next);
             let page = self.call(request.clone(), rpc).await?;
-            // After a failover, the agent may be of an older version, which returns the list from the start each time.
-            all.services.extend(page.services.into_iter().filter(|service| service.name > request.after));
+            all.services.extend(page.services);
             all.next = page.next;
         }
         Ok(all)

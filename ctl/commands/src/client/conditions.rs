@@ -1,10 +1,8 @@
 //! Dry runs and revision conditions of the writes of one command.
 
-use muster_core::state::features::LEVEL_11_CONDITIONS;
 use muster_proto::v1 as pb;
-use tonic::Status;
 
-use super::{Client, Grpc, feature_level};
+use super::Client;
 use crate::cli::conditions::ConditionArgs;
 
 impl Client {
@@ -40,9 +38,4 @@ impl Client {
     pub fn plans(&self) -> &[pb::PlanReply] {
         &self.plans
     }
-}
-
-/// Refuses an agent that would ignore the conditions, and so carry out a dry run.
-pub(super) async fn check_agent(grpc: &mut Grpc) -> Result<(), Status> {
-    feature_level::require(grpc, LEVEL_11_CONDITIONS, "--dry-run or --if-revision").await
 }

@@ -158,14 +158,19 @@ async fn run(
     }
 }
 
-/// Refuses an agent of another cluster. Agents up to version 0.5.0 do not name theirs in this reply.
+/// Refuses an agent of another cluster.
 async fn verify_cluster(channel: &Channel, expected: &str) -> Result<(), LoginError> {
     let mut grpc = Grpc::new(Transport::new(channel.clone()));
     let reply = grpc.get_raft(GetRaftRequest { stale: true }).await;
     let found =
         reply.map_err(|status| LoginError::Unreachable(status.message().to_owned()))?.into_inner().cluster_id;
-    if found.is_empty() || found == expected {
+    if found == expected {
         return Ok(());
+    }
+    if found.is_empty() {
+        return Err(LoginError::Unreachable(
+            "the agent has not received the state of its cluster yet".to_owned(),
+        ));
     }
     let found = one_line(&found);
     Err(LoginError::Refused(format!(

@@ -33,8 +33,6 @@ const MAX_LINE_CHARS: usize = 200;
 const SSH_FAILED: i32 = 255;
 /// The exit status of sshd's session while `/etc/nologin` exists, as during a shutdown.
 const NO_LOGINS: i32 = 254;
-/// The relay of version 0.4.0 reports a stopped agent with this code, and with the same exit status as a refusal by sudo.
-const OLD_RELAY_NO_AGENT: &str = "[MU9012]";
 
 /// The reason why a login does not lead to the agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,7 +141,7 @@ fn classify(status: Option<i32>, text: &str) -> LoginError {
         None => (false, "ssh was killed".to_owned()),
         Some(SSH_FAILED) => (is_refusal(text), "ssh failed".to_owned()),
         Some(status) => {
-            let is_temporary = [no_agent, NO_LOGINS].contains(&status) || text.contains(OLD_RELAY_NO_AGENT);
+            let is_temporary = [no_agent, NO_LOGINS].contains(&status);
             (!is_temporary, format!("the remote command exited with status {status}"))
         }
     };
@@ -183,7 +181,6 @@ mod tests {
             (255, "kex_exchange_identification: read: Connection reset by peer", false),
             (254, "System is going down.", false),
             (69, "cannot connect to the agent", false),
-            (1, "error: connecting to the agent: Connection refused (os error 111) [MU9012]", false),
         ] {
             let error = classify(Some(status), text);
             assert_eq!(matches!(error, LoginError::Refused(_)), is_refused, "{error:?}");

@@ -1,12 +1,11 @@
 //! Streaming calls: events, which resume after a disconnect, and task logs.
 
-use muster_core::state::features::LEVEL_15_ROUTE_RULES;
 use muster_proto::v1 as pb;
 use muster_wire::{LogPositions, TAIL_LINES};
 use tokio::time::sleep;
 use tonic::Streaming;
 
-use super::{Client, PAUSE_LONGEST, failure_from_status, feature_level, innermost, is_transport};
+use super::{Client, PAUSE_LONGEST, failure_from_status, innermost, is_transport};
 use crate::failure::Failure;
 
 /// Events, resumed at another agent when the connection is lost.
@@ -57,9 +56,6 @@ impl Client {
 
     async fn open_logs(&mut self, request: &pb::LogsRequest) -> Result<Streaming<pb::LogLine>, Failure> {
         self.call(request.clone(), |mut grpc, mut request| async move {
-            if request.get_ref().access {
-                feature_level::require(&mut grpc, LEVEL_15_ROUTE_RULES, "--access").await?;
-            }
             request.metadata_mut().remove("grpc-timeout");
             grpc.logs(request).await
         })
@@ -134,12 +130,7 @@ impl EventStream {
         loop {
             match self.stream.message().await {
                 Ok(Some(event)) => {
-                    let at = (event.revision, event.seq);
-                    // After resuming, all events of the last revision are sent again.
-                    if self.last.is_some_and(|last| at <= last) {
-                        continue;
-                    }
-                    self.last = Some(at);
+                    self.last = Some((event.revision, event.seq));
                     return Ok(Some(event));
                 }
                 Ok(None) if !self.request.follow => return Ok(None),
@@ -151,12 +142,10 @@ impl EventStream {
     }
 
     async fn resume(&mut self, client: &mut Client) -> Result<(), Failure> {
-        if let Some((revision, _)) = self.last {
-            // The last revision is requested again as a whole, because older agents ignore `after_seq`. To them,
-            // revision 0 without a time means 'from now on'.
-            self.request.since_revision = revision.saturating_sub(1);
-            self.request.since_ms = (self.request.since_revision == 0).then_some(0);
-            self.request.after_seq = Some(u32::MAX);
+        if let Some((revision, seq)) = self.last {
+            self.request.since_revision = revision;
+            self.request.since_ms = None;
+            self.request.after_seq = Some(seq);
         }
         if self.last.is_some() || self.request.follow {
             // Any limit would select the newest events and drop those that occurred before them during the outage.

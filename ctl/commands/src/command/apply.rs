@@ -262,7 +262,7 @@ fn request(services: &[Declared], if_revision: Option<u64>) -> pb::ApplyRequest 
 
 /// Returns the feature level that an agent needs to understand these specs.
 fn level(services: &[Declared]) -> u32 {
-    services.iter().map(|declared| declared.spec.features()).max().unwrap_or_default()
+    services.iter().map(|declared| declared.spec.feature_level()).max().unwrap_or_default()
 }
 
 /// Sends the specs, and asks the operator if they would separate a task from its data.

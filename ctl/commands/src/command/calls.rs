@@ -81,8 +81,8 @@ fn print_partial_results(
 fn print_results(run: &Run, tasks: Vec<pb::CalledTask>, done: &'static str) -> Result<Exit, Failure> {
     for task in tasks.iter().filter(|task| task.unconfirmed) {
         run.out.warn(&format!(
-            "{} on {}: task {} does not report whether its reload succeeded, usually because an older version started it; \
-             check 'musterctl service logs', and restart the service to get results here",
+            "{} on {}: task {} does not report whether its reload succeeded; \
+             check 'musterctl service logs'",
             task.instance, task.node, task.task
         ));
     }

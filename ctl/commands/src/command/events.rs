@@ -60,22 +60,16 @@ impl Selection {
         Ok(Self { request, kinds: args.kind.clone(), window })
     }
 
-    /// Returns whether an event of the response is wanted. Older agents ignore lists of names.
+    /// Returns whether an event of the response is wanted. Agents do not filter by kind.
     pub fn includes(&self, event: &pb::Event) -> bool {
-        let is_one_of = |names: &[String], name: &String| names.is_empty() || names.contains(name);
-        let matches = is_one_of(&self.request.services, &event.service)
-            && is_one_of(&self.request.nodes, &event.node)
-            && is_one_of(&self.kinds, &event.kind);
-        let is_new = self.window.after.is_none_or(|cursor| (event.revision, event.seq) > cursor);
-        is_new && (matches || event.kind == EVENTS_MISSING)
+        let matches = self.kinds.is_empty() || self.kinds.contains(&event.kind);
+        matches || event.kind == EVENTS_MISSING
     }
 }
 
 /// The part of a stream that is printed.
 #[derive(Default)]
 struct Window {
-    /// Events up to this cursor are skipped.
-    after: Option<(u64, u32)>,
     /// The stream is closed after this many events.
     first: Option<u64>,
     /// Only this many events at the end of the stream are printed.
@@ -84,7 +78,7 @@ struct Window {
     truncated_at: Option<u64>,
 }
 
-/// Requests the cursor's whole revision and all later ones, which is also exact with agents that ignore `after_seq`.
+/// Requests all events after the cursor.
 fn after_cursor(
     request: pb::WatchRequest,
     cursor: (u64, u32),
@@ -93,16 +87,10 @@ fn after_cursor(
     if request.follow && limit.is_some() {
         return Err(Failure::Usage("--limit cannot be combined with both --after and --follow".to_owned()));
     }
-    let request = pb::WatchRequest {
-        since_revision: cursor.0.saturating_sub(1),
-        // Without a time, older agents take revision 0 to mean 'from now on'.
-        since_ms: Some(0),
-        after_seq: Some(u32::MAX),
-        limit: u32::MAX,
-        ..request
-    };
+    let request =
+        pb::WatchRequest { since_revision: cursor.0, after_seq: Some(cursor.1), limit: u32::MAX, ..request };
     let first = limit.filter(|limit| *limit > 0).map(u64::from);
-    Ok((request, Window { after: Some(cursor), first, ..Window::default() }))
+    Ok((request, Window { first, ..Window::default() }))
 }
 
 fn since(request: pb::WatchRequest, args: &EventsArgs) -> Result<(pb::WatchRequest, Window), Failure> {
@@ -123,14 +111,7 @@ fn since(request: pb::WatchRequest, args: &EventsArgs) -> Result<(pb::WatchReque
 
 /// Requests the events about one of these services, on one of these nodes. An empty list matches all.
 fn about(services: Vec<String>, nodes: Vec<String>) -> pb::WatchRequest {
-    // Older agents can filter by only one name.
-    let one_or_more = |names: Vec<String>| match <[String; 1]>::try_from(names) {
-        Ok([only]) => (Some(only), Vec::new()),
-        Err(all) => (None, all),
-    };
-    let (service, services) = one_or_more(services);
-    let (node, nodes) = one_or_more(nodes);
-    pb::WatchRequest { service, services, node, nodes, ..Default::default() }
+    pb::WatchRequest { services, nodes, ..Default::default() }
 }
 
 async fn print(run: &mut Run, selection: Selection) -> Result<u64, Failure> {

@@ -86,7 +86,7 @@ fn read_ca_file(path: &Path) -> Result<String, Failure> {
 
 async fn test(run: &mut Run, name: String) -> Result<Exit, Failure> {
     let hooks = list(run).await?;
-    // Release 0.2.0 reports an unknown hook here with this code, and codes are stable.
+    // The manual names this code for an unknown hook.
     let hook = find_named(ObjectKind::Hook, &name, &hooks.hooks, |hook| &hook.name).map_err(|failure| {
         Failure::Remote {
             code: "MU1005".to_owned(),

@@ -66,12 +66,9 @@ pub(super) async fn report_new_lease(run: &mut Run, reply: &mut pb::ActReply) ->
         if missing.is_empty() || now >= give_up { Verdict::Done } else { Verdict::Waiting(missing) }
     })
     .await?;
-    // Older agents do not report the state of leases.
-    if status.voting.is_some() {
-        reply.message += &format!("; {} hosts hold the new lease", share(&status));
-        let pending = status.problems.into_iter().filter(|problem| problem.kind == kind::LEASE_PENDING);
-        reply.warnings.extend(pending.map(|problem| problem.message));
-    }
+    reply.message += &format!("; {} hosts hold the new lease", share(&status));
+    let pending = status.problems.into_iter().filter(|problem| problem.kind == kind::LEASE_PENDING);
+    reply.warnings.extend(pending.map(|problem| problem.message));
     Ok(())
 }
 

@@ -101,7 +101,6 @@ pub async fn secret(run: &mut Run, verb: SecretVerb) -> Result<Exit, Failure> {
 async fn confirm_removal(run: &mut Run, names: &[String]) -> Result<(), Failure> {
     let all = run.client.list_secrets(pb::ListSecretsRequest::default()).await?.secrets;
     let removed = all.into_iter().filter(|secret| names.contains(&secret.name));
-    // An older agent reports only the services.
     let users: Vec<String> = removed.flat_map(|it| it.used_by.into_iter().chain(it.dependents)).collect();
     let users = if users.is_empty() {
         String::new()

@@ -29,12 +29,8 @@ fn refusals_text(item: &Item, screen: &Screen) -> String {
             let rank = 1 + eligible().filter(|other| other.score > refusal.score).count();
             let fits = if here { "current node" } else { "eligible" };
             let reasons: Vec<&str> = refusal.factors.iter().map(|factor| factor.reason.as_str()).collect();
-            // Only wide tables show the points. Older agents send no factors.
-            let parts = if screen.wide || reasons.is_empty() {
-                refusal.scores.join(", ")
-            } else {
-                reasons.join(", ")
-            };
+            // Only wide tables show the points.
+            let parts = if screen.wide { refusal.scores.join(", ") } else { reasons.join(", ") };
             let why = if parts.is_empty() { fits.to_owned() } else { format!("{fits}: {parts}") };
             (rank.to_string(), refusal.score.to_string(), Cell::from(why))
         } else {

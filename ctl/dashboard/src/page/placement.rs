@@ -67,10 +67,6 @@ fn verdicts(item: &Item) -> Markup {
 
 /// The components of a score, each with the sign of its points.
 fn factors(verdict: &Refusal) -> String {
-    // Older agents send no factors.
-    if verdict.factors.is_empty() {
-        return verdict.scores.join(", ");
-    }
     let factor = |it: &ScoreFactor| format!("{}\u{a0}{}", if it.points < 0 { '−' } else { '+' }, it.reason);
     verdict.factors.iter().map(factor).collect::<Vec<_>>().join(", ")
 }

@@ -12,8 +12,6 @@ use super::route::{DryRun, Input, Operand, Output, Route, Waiting};
 
 /// The most items in a list or an object. It exceeds the number of nodes in the largest cluster.
 const MAX_ITEMS: usize = 2048;
-/// The syntax of a duration.
-const DURATION_PATTERN: &str = "^([0-9]+(ms|s|m|min|h|d))+$";
 
 /// The definition of the command line. It is built on first use, so that an agent without HTTP clients does not hold it.
 static COMMAND_LINE: LazyLock<Command> = LazyLock::new(Cli::command);
@@ -129,7 +127,9 @@ impl Kind {
         };
         match self {
             Self::Text => json!({ "type": "string" }),
-            Self::Duration => json!({ "type": "string", "pattern": DURATION_PATTERN }),
+            Self::Duration => {
+                json!({ "type": "string", "minLength": 2, "pattern": format!("^{}$", muster_core::spec::duration::PATTERN) })
+            }
             Self::Integer(max) => json!({ "type": "integer", "minimum": 0, "maximum": max }),
             Self::Boolean | Self::Switch => json!({ "type": "boolean" }),
             Self::List => json!({ "type": "array", "items": { "type": "string" }, "maxItems": MAX_ITEMS }),

@@ -185,10 +185,7 @@ fn parse(content: &str) -> Result<Value, String> {
 pub fn is_project(path: &Path) -> bool {
     let has_key =
         |text: &str, key: &str| text.lines().any(|line| line.replace(['"', '\''], "").starts_with(key));
-    // A project in a wrong encoding must be recognised, so that its reader can name the line.
-    read_bytes(path).is_ok_and(|bytes| {
-        let text =
-            muster_text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+    read(path).is_ok_and(|text| {
         (has_key(&text, "services:") || has_key(&text, "include:")) && !has_key(&text, "service:")
     })
 }

@@ -25,9 +25,15 @@ impl Service {
     pub(super) fn watch(&self, request: Request<pb::WatchRequest>) -> Reply<Items<pb::Event>> {
         let request = request.into_inner();
         let mut scene = self.scene()?;
-        let past = scene.events.iter().filter(|event| event.revision > request.since_revision);
+        let cursor = (request.since_revision, request.after_seq.unwrap_or(u32::MAX));
+        let is_one_of = |names: &[String], name| names.is_empty() || names.contains(name);
+        let past = scene.events.iter().filter(|event| {
+            let matches =
+                is_one_of(&request.services, &event.service) && is_one_of(&request.nodes, &event.node);
+            (event.revision, event.seq) > cursor && (matches || event.kind == "EventsMissing")
+        });
         let mut items: Vec<Result<pb::Event, Status>> = past.cloned().map(Ok).collect();
-        // Like an agent of version 0.1, it ignores `after_seq` and sends only the newest events.
+
         let limit = if request.limit == 0 { 1000 } else { usize::try_from(request.limit).unwrap() };
         items.drain(..items.len().saturating_sub(limit));
         let is_first = scene.watched.is_empty();

@@ -15,10 +15,10 @@ use muster_backup::Recipients;
 use muster_core::command::Command;
 use muster_core::refusal::Refusal;
 use muster_core::scheduler::span;
+use muster_core::state::State;
 use muster_core::state::backup::{
     BackupCommand, BackupDestination, BackupSchedule, MAX_RESULT_BYTES, SavedBackup,
 };
-use muster_core::state::{State, features};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 
@@ -44,7 +44,7 @@ impl Operations {
         context: &CallContext,
         request: v1::GetBackupsRequest,
     ) -> OpResult<v1::BackupsView> {
-        let kind = CallKind::Read { stale: request.stale || self.leader_predates_backups() };
+        let kind = CallKind::Read { stale: request.stale };
         self.on_leader(context, kind, request, |state, _| async move {
             let data = self.data_backups(Arc::clone(&state), String::new()).await?;
             Ok(view(&state, self.handles.proposer.now(&state), data))
@@ -59,9 +59,7 @@ impl Operations {
         request: v1::SetBackupScheduleRequest,
     ) -> OpResult<v1::ActReply> {
         context.summarize(&request);
-        if self.leader_predates_backups() {
-            self.state().require_features(features::LEVEL_9_BACKUPS)?;
-        }
+
         self.on_leader(context, CallKind::Write, request, |state, request| async move {
             let schedule = request.schedule.map(|wire| self.checked_schedule(&state, wire)).transpose()?;
             if let Some(BackupDestination::Directory(path)) = schedule.as_ref().map(|it| &it.destination) {
@@ -108,14 +106,6 @@ impl Operations {
             .await
         })
         .await
-    }
-
-    /// Whether the leader's agent lacks the methods for backups, as it may during an upgrade.
-    fn leader_predates_backups(&self) -> bool {
-        let state = self.state();
-        let leader = self.handles.leader_view.leader().filter(|leader| *leader != self.handles.me);
-        let leader = leader.and_then(|leader| state.nodes.get(&leader));
-        leader.is_some_and(|node| node.description.features.1 < features::LEVEL_9_BACKUPS)
     }
 
     /// Refuses a directory whose backups would be deleted. Each leader also examines its own view before it writes a backup.

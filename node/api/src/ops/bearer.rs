@@ -13,7 +13,7 @@ use muster_core::state::State;
 use muster_core::state::bearer::{
     BearerCommand, BearerGrant, BearerKind, BearerOwner, BearerToken, bearer_id,
 };
-use muster_core::state::features::LEVEL_14_SCOPED_TOKENS;
+
 use muster_core::state::scope::{ScopeAction, TokenScope};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
@@ -36,10 +36,7 @@ impl Operations {
         request: v1::CreateBearerTokenRequest,
     ) -> OpResult<v1::CreateBearerTokenReply> {
         context.note.summarize(CallSummary::new("user token create", request.user.clone()));
-        if request.scope.is_some() {
-            // An older leader would refuse the request without naming the cause.
-            self.state().require_features(LEVEL_14_SCOPED_TOKENS)?;
-        }
+
         self.on_leader(context, CallKind::Write, request, |state, request| async move {
             self.create_bearer_token_on_leader(context, &state, request).await
         })

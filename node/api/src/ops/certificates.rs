@@ -85,7 +85,7 @@ impl Operations {
         let name = user_name(&request.name)?;
         let role = muster_wire::user_role_from_proto(request.role)?;
         let life = match request.life_ms {
-            // An older agent forwards the call without the lifetime. Use the time that the user has left.
+            // Without a lifetime, use the time that the user has left.
             0 => self.time_left(&name),
             life => Duration::from_millis(life),
         };

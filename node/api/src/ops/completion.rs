@@ -6,9 +6,9 @@ use std::sync::Arc;
 use muster_auth::api_error::ApiError;
 use muster_core::id::{Revision, SecretName};
 use muster_core::spec::ServiceSpec;
+use muster_core::state::State;
 use muster_core::state::completion::Generated;
 use muster_core::state::secret::Secret;
-use muster_core::state::{State, features};
 use muster_proto::v1;
 
 use super::forward::CallKind;
@@ -34,7 +34,6 @@ impl Operations {
         // An outdated state could lack a service or a secret, whose values would then be chosen again.
         let newest = Revision(self.newest_revision(context).await?);
         let state = self.state_at_or_lagging(context, newest).await?;
-        state.require_features(features::LEVEL_19_SHORT_FILES).map_err(ApiError::from)?;
 
         let decoded: Result<Vec<ServiceSpec>, _> =
             messages.drain(..).map(muster_wire::spec_from_proto).collect();

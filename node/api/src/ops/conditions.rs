@@ -5,7 +5,7 @@ use muster_auth::note::CallSummary;
 use muster_core::command::Command;
 use muster_core::id::Revision;
 use muster_core::scheduler;
-use muster_core::state::features::LEVEL_11_CONDITIONS;
+
 use muster_proto::v1;
 
 use super::planner::{reply, tally};
@@ -13,8 +13,6 @@ use super::{CallContext, OpResult, Operations};
 
 impl Operations {
     /// Returns the context in which [`Self::act`] honours the conditions of a request.
-    ///
-    /// They need the feature level, because an older leader would ignore them in a forwarded request.
     pub(super) async fn with_conditions(
         &self,
         context: &CallContext,
@@ -30,9 +28,7 @@ impl Operations {
         if conditions != v1::Conditions::default() {
             // The plan of a dry run must include every write that was acknowledged before the call.
             let newest = Box::pin(self.newest_revision(context)).await?;
-            self.state_at_or_lagging(context, Revision(newest))
-                .await?
-                .require_features(LEVEL_11_CONDITIONS)?;
+            self.state_at_or_lagging(context, Revision(newest)).await?;
         }
         Ok(CallContext { conditions, ..context.clone() })
     }

@@ -6,7 +6,7 @@ use muster_core::data::{DataCommand, Home, PROJECT_LABEL};
 use muster_core::id::{RequestId, Revision, ServiceName, SlotId};
 use muster_core::refusal::Refusal;
 use muster_core::spec::ServiceSpec;
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_proto::v1;
 
 use super::{CallContext, OpResult, Operations, convert, planner};
@@ -16,7 +16,7 @@ const MAX_LISTED: usize = 10;
 
 /// Describes the data that tasks would no longer have with these specs.
 pub(super) fn replacements(state: &State, specs: &[ServiceSpec]) -> Vec<String> {
-    if !state.has_features(features::LEVEL_20_DATA_RECORDS) {
+    if state.is_upgrading() {
         return Vec::new();
     }
     let all = state.data_replacements(specs);
@@ -155,7 +155,7 @@ impl Operations {
         state: &State,
         request: &v1::AdministerVolumeRequest,
     ) -> Result<v1::ActReply, ApiError> {
-        state.require_features(features::LEVEL_20_DATA_RECORDS)?;
+        state.require_upgraded()?;
         let service = convert::service_name(&request.service)?;
         let done = format!("the data of {service} is being deleted");
         let nothing = format!("the cluster keeps no data of a service {service}");

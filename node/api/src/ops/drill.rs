@@ -7,8 +7,8 @@ use muster_auth::note::CallSummary;
 use muster_core::command::Command;
 use muster_core::id::RequestId;
 use muster_core::refusal::Refusal;
+use muster_core::state::State;
 use muster_core::state::failover::drill::{self, Affected, DrillPlan, Liveness, Subject};
-use muster_core::state::{State, features};
 use muster_proto::v1;
 
 use super::call_summary::Summarize;
@@ -75,7 +75,6 @@ impl Operations {
         state: Arc<State>,
         request: &v1::DrillRequest,
     ) -> Result<DrillPlan, ApiError> {
-        state.require_features(features::LEVEL_9_FAILOVER_RECORDS)?;
         let subject = match (request.service.as_str(), request.node.as_str()) {
             (service, "") if !service.is_empty() => {
                 state.check_is_no_job(&convert::service_name(service)?, "drilled")?;

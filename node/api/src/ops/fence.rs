@@ -12,10 +12,10 @@ use muster_auth::note::CallSummary;
 use muster_core::command::Command;
 use muster_core::id::SessionId;
 use muster_core::refusal::Refusal;
+use muster_core::state::State;
 use muster_core::state::fence::{DeviceKind, FenceCommand, FencePurpose};
 use muster_core::state::node::Node;
 use muster_core::state::session::Contact;
-use muster_core::state::{State, features};
 use muster_proto::v1;
 
 pub(super) use self::problems::problems;
@@ -82,7 +82,6 @@ impl Operations {
     ) -> OpResult<v1::ActReply> {
         context.summarize(&request);
         self.on_leader(context, CallKind::Write, request, |state, request| async move {
-            state.require_features(features::LEVEL_9_FENCING)?;
             let node = convert::node(&state, &request.node)?;
             let purpose = purpose(&request.purpose)?;
             if let Some(why) = self.fence_objection(&state, node, purpose, &request) {

@@ -22,8 +22,8 @@ use muster_core::command::Command;
 use muster_core::problem::kind;
 use muster_core::refusal::Refusal;
 use muster_core::scheduler::span;
+use muster_core::state::State;
 use muster_core::state::hook::{Hook, HookCommand, HookConfig, HookTarget};
-use muster_core::state::{State, features};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 use tokio::sync::{Mutex, Semaphore};
@@ -68,17 +68,11 @@ impl Operations {
     ) -> OpResult<v1::ActReply> {
         context.summarize(&request);
         self.on_leader(context, CallKind::Write, request, |state, request| async move {
-            state.require_features(features::LEVEL_11_HOOKS)?;
             let config = muster_wire::hook_config_from_proto(convert::required(request.config, "config")?)
                 .map_err(|error| ApiError::Invalid(error.to_string()))?;
             let invalid = |why| Refusal::InvalidSetting { object: "hook", why };
             let config = settings::normalize(config).map_err(invalid)?;
-            if settings::filters_by_cause(&config) {
-                state.require_features(features::LEVEL_14_SAFE_OPERATIONS)?;
-            }
-            if settings::filters_unplanned(&config) {
-                state.require_features(features::LEVEL_16_LEASE_REPORTS)?;
-            }
+
             if let Some(secret) = config.secret() {
                 SigningKeys::open(&state, &self.handles.keyring, secret).map_err(invalid)?;
             }

@@ -13,8 +13,8 @@ use muster_core::reason::Cause;
 use muster_core::refusal::Refusal;
 use muster_core::scheduler::{Item, ItemAction};
 use muster_core::spec::ServiceSpec;
+use muster_core::state::State;
 use muster_core::state::job::{Job, JobCommand, Run};
-use muster_core::state::{State, features};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_proto::v1::act_on_job_request::Act;
@@ -76,7 +76,6 @@ impl Operations {
         request: v1::ActOnJobRequest,
     ) -> Result<v1::ActReply, ApiError> {
         let name = convert::service_name(&request.job)?;
-        state.require_features(features::LEVEL_13_JOBS)?;
         let command = match convert::required(request.act, "act")? {
             Act::Run(_) => JobCommand::Run,
             Act::CancelRun(run) => JobCommand::Cancel(Some(Revision(run))),

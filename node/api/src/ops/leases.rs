@@ -2,8 +2,8 @@
 
 use muster_core::command::Command;
 use muster_core::refusal::Refusal;
+use muster_core::state::State;
 use muster_core::state::pause::LeaseCommand;
-use muster_core::state::{State, features};
 use muster_proto::v1;
 
 use super::forward::CallKind;
@@ -21,7 +21,6 @@ impl Operations {
     ) -> OpResult<v1::ActReply> {
         context.summarize(&request);
         self.on_leader(context, CallKind::Write, request, |state, request| async move {
-            state.require_features(features::LEVEL_9_LEASE_EPOCHS)?;
             self.check_pausable(&state)?;
             let length_ms = u32::try_from(request.length_ms).unwrap_or(u32::MAX);
             let command = Command::Lease(LeaseCommand::Pause { length_ms, reason: request.reason });

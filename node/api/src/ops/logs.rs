@@ -17,8 +17,8 @@ use futures::{StreamExt, TryStreamExt};
 use muster_base::request_panic;
 use muster_core::id::{Generation, NodeId, Revision, ServiceName, SlotId, TaskName};
 use muster_core::refusal::Refusal;
+use muster_core::state::State;
 use muster_core::state::slot::Slot;
-use muster_core::state::{State, features};
 use muster_proto::v1;
 use muster_wire::{LogPositions, TAIL_LINES};
 use tokio::sync::{mpsc, watch};
@@ -136,8 +136,6 @@ impl Operations {
 
 /// Checks that a request for an access log can have a result.
 fn check_access_log(state: &State, service: &ServiceName, request: &v1::LogsRequest) -> Result<(), ApiError> {
-    // An older ingress node would respond with the output of its tasks.
-    state.require_features(features::LEVEL_15_ROUTE_RULES)?;
     if request.index.is_some() || !request.task.is_empty() || request.run != 0 {
         return Err(ApiError::Invalid(format!(
             "an access log belongs to a whole service; name only {service}"

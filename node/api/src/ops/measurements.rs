@@ -8,7 +8,7 @@ use futures::{Stream, StreamExt};
 use muster_base::clock;
 use muster_cluster::peers::sender;
 use muster_core::id::{NodeId, ServiceName};
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_proto::v1;
 use tokio::time::{Instant, timeout};
 
@@ -105,9 +105,8 @@ impl Handles {
         }
 
         let routes_of = sites.iter().map(|site| site.service.clone()).collect();
-        // Older agents can only report all their routes.
-        let routes = !sites.is_empty() && !state.has_features(features::LEVEL_19_DERIVED_DEFAULTS);
-        let request = v1::GetUsageRequest { routes, routes_of, host: true, ..Default::default() };
+
+        let request = v1::GetUsageRequest { routes_of, host: true, ..Default::default() };
         let collection = tokio::spawn(self.clone().collect_measurements(Arc::clone(state), request));
         if age.saturating_add(STATUS_PATIENCE) >= max_age {
             let _continues_in_the_background = timeout(STATUS_PATIENCE, collection).await;
@@ -138,8 +137,7 @@ impl Handles {
 
         let mut replies = self.usage_of_nodes(state, responsive_nodes(state), request);
         while let Some((node, reply)) = replies.next().await {
-            // Older agents keep no history, and do not report their host either.
-            let Some(reply) = reply.filter(|reply| reply.host.is_some()) else {
+            let Some(reply) = reply else {
                 unheard.push(state.name_of(node));
                 continue;
             };

@@ -7,8 +7,8 @@ use muster_core::command::{Command, DrainOptions, NodeChange};
 use muster_core::control_plane;
 use muster_core::id::NodeId;
 use muster_core::scheduler::Budget;
+use muster_core::state::State;
 use muster_core::state::reboot::RebootStage;
-use muster_core::state::{State, features};
 use muster_proto::v1;
 use muster_proto::v1::act_on_node_request::Act;
 
@@ -128,10 +128,9 @@ impl Operations {
         let options = DrainOptions {
             deadline: request.deadline_ms.map(Duration::from_millis),
             max_parallel: request.max_parallel,
-            // Older agents would not store it, and no service of theirs has `min_ready`.
-            force: request.force && state.has_features(features::LEVEL_14_MIN_READY),
+            force: request.force,
         };
-        let takes_turn = request.reboot && state.has_features(features::LEVEL_18_REBOOT_TURNS);
+        let takes_turn = request.reboot;
         let change =
             if takes_turn { NodeChange::DrainForReboot(options) } else { NodeChange::Drain(options) };
         let command = Command::ChangeNode { node, change };

@@ -113,7 +113,7 @@ pub(super) fn drain(
     }
     items.extend(runs);
     let has_member = state.replica_sets.values().any(|set| set.member_on(node.id).is_some());
-    if has_member && state.has_features(muster_core::state::features::LEVEL_19_NEEDED_MEMBERS) {
+    if has_member {
         summary.push_str(&format!(
             "; a database that needs its copy on {0} starts it again, unless the drain is past its deadline or 'musterctl node maintenance on {0}' follows it",
             node.name

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_core::problem::kind;
+use muster_core::state::State;
 use muster_core::state::failover::FailoverRecord;
-use muster_core::state::{State, features};
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_view::state::{HasState, RecoveryState};
@@ -61,7 +61,7 @@ fn list(state: &State, now: Timestamp, request: &v1::ListRecoveriesRequest) -> v
         recoveries,
         omitted: count(omitted),
         expired: ever_finished.saturating_sub(count(failovers.finished.len())),
-        recording: state.has_features(features::LEVEL_9_FAILOVER_RECORDS),
+        recording: true,
         drill_pending: failovers.drilled.is_some_and(|(_, revision)| Some(revision.0) == request.drill),
     }
 }

@@ -13,7 +13,7 @@ use muster_core::command::Command;
 use muster_core::id::{Revision, SecretName};
 use muster_core::refusal::Refusal;
 use muster_core::repository::{Keys, RepositoryCommand};
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_proto::v1;
 use muster_runners::backup::store::{Request, Response};
 use tokio::sync::MutexGuard;
@@ -31,8 +31,7 @@ impl Operations {
         context: &CallContext,
         request: v1::GetDataBackupsRequest,
     ) -> OpResult<v1::DataBackupsView> {
-        // Below the feature level there is no repository, and the leader may lack this method.
-        let stale = request.stale || !self.state().has_features(features::LEVEL_17_REPOSITORY);
+        let stale = request.stale;
         self.on_leader(context, CallKind::Read { stale }, request, |state, request| {
             self.data_backups(state, request.service)
         })
@@ -49,7 +48,6 @@ impl Operations {
         // An invalid URL may contain a key.
         let url = store.as_ref().map(|(location, _)| location.url.clone()).unwrap_or_default();
         context.note.summarize(CallSummary::new("backup enable", url));
-        self.state().require_features(features::LEVEL_17_REPOSITORY)?;
         self.on_leader(context, CallKind::Write, request, |state, request| async move {
             Box::pin(self.enable_on_leader(context, &state, request)).await
         })

@@ -59,7 +59,6 @@ impl Operations {
             Box::pin(self.generate_secrets(context, &generated)).await?;
         }
 
-        self.unlabelled_clients.note_apply(request.request, &specs, request.if_revision.is_some());
         let id = convert::request_id(request.request);
         let if_revision = request.if_revision.map(Revision);
         let command = Command::PutServices { services: specs, if_revision };
@@ -76,7 +75,7 @@ impl Operations {
         let Command::PutServices { services, .. } = command else { return None };
         let is_known = |state: &State| services.iter().all(|spec| state.has_spec(spec));
         // Contact the leader only if the specs appear unchanged in the local state.
-        if !self.state().has_features(features::LEVEL_8_KEEP_SERVICES) || !is_known(&self.state()) {
+        if !is_known(&self.state()) {
             return None;
         }
         let newest = Revision(self.newest_revision(context).await.ok()?);
@@ -116,14 +115,11 @@ impl Operations {
                 let command = Command::SetServiceWanted { service, wanted };
                 (command, format!("will be {word}"), format!("was already {word}"))
             }
-            Act::Remove(_) => {
-                self.unlabelled_clients.check_removal(id, &self.state(), &service)?;
-                (
-                    Command::RemoveService { service },
-                    "is being removed".into(),
-                    "is already being removed".into(),
-                )
-            }
+            Act::Remove(_) => (
+                Command::RemoveService { service },
+                "is being removed".into(),
+                "is already being removed".into(),
+            ),
             Act::Restart(_) => {
                 (Command::RestartService { service }, "is being restarted".into(), String::new())
             }
@@ -139,13 +135,11 @@ impl Operations {
                 String::new(),
             ),
             Act::Rollout(decision) => {
-                self.check_rollback_is_active(&name)?;
                 let (decision, done) = rollout_decision(decision);
                 let nothing = "has no rollout waiting for a decision";
                 (Command::DecideRollout { service, decision }, done.into(), nothing.into())
             }
             Act::RollbackTo(made) => {
-                self.check_rollback_is_active(&name)?;
                 let command = rollback(context, service, Some(Revision(made)));
                 let done = format!("was rolled back to the service spec of revision {made}");
                 (command, done, format!("already has the service spec of revision {made}"))
@@ -189,16 +183,6 @@ impl Operations {
             ));
         }
         Ok(reply)
-    }
-
-    /// An older agent would stop at a command that it does not know.
-    fn check_rollback_is_active(&self, service: &ServiceName) -> Result<(), ApiError> {
-        let state = self.state();
-        if state.has_features(features::LEVEL_4_TASK_OPTIONS) {
-            return Ok(());
-        }
-        state.check_supported(features::LEVEL_4_TASK_OPTIONS)?;
-        Err(ApiError::NotInForce(service.to_string()))
     }
 
     /// Sets or removes an annotation of a service.
@@ -321,9 +305,7 @@ impl Operations {
         let command = Command::SetTiming(timing);
         let reply = self.submit(context, convert::request_id(request.request), command).await?;
         let mut answer = act_reply(&reply, format!("the timing is {timing}"));
-        if reply.changed && !self.state().has_features(muster_core::state::features::LEVEL_9_LEASE_EPOCHS) {
-            answer.warnings.push("open sessions keep their timing until every agent is upgraded".to_owned());
-        }
+
         answer.warnings.extend(super::heartbeat_load::warning(&self.state(), &timing));
         Ok(answer)
     }
@@ -378,12 +360,10 @@ pub(super) fn specs(state: &State, messages: Vec<v1::ServiceSpec>) -> Result<Vec
             Refusal::InvalidService { service, why }
         };
         validate::check(&spec).map_err(invalid)?;
-        // A spec that an older version accepted stays valid, and can be changed until all agents support the alternative.
+        // A spec that an older version accepted stays valid.
         let is_new = !state.has_spec(&spec);
-        if is_new && state.has_features(features::LEVEL_3_STRICT_APPLY) {
-            delegate::check(&spec).map_err(invalid)?;
-        }
         if is_new {
+            delegate::check(&spec).map_err(invalid)?;
             lint::errors(&spec).map_err(invalid)?;
             muster_cron::check(&spec).map_err(invalid)?;
         }
@@ -399,12 +379,13 @@ pub(super) fn specs(state: &State, messages: Vec<v1::ServiceSpec>) -> Result<Vec
 
 /// An older replica would ignore a key that it does not know, and its state would diverge.
 fn check_features(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
-    let needed = spec.features();
-    if needed <= features::LOWEST || state.has_features(needed) {
+    if spec.feature_level() < features::HIGHEST {
         return Ok(());
     }
-    state.check_supported(needed)?;
-    Err(ApiError::NotInForce(spec.name.to_string()))
+    match state.require_upgraded() {
+        Err(Refusal::LevelNotActive(_)) => Err(ApiError::NotInForce(spec.name.to_string())),
+        checked => Ok(checked?),
+    }
 }
 
 /// A node's own address would go to another host with the first failover, and a load balancer could take an agent's port.
@@ -542,12 +523,7 @@ mod tests {
             odd.tasks[0].driver.as_exec_mut().unwrap().command =
                 command.iter().map(ToString::to_string).collect();
             let mut state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
-            let declared = |state: &State| {
-                specs(
-                    &State { features: features::LEVEL_3_STRICT_APPLY, ..state.clone() },
-                    vec![muster_wire::spec_to_proto(&odd)],
-                )
-            };
+            let declared = |state: &State| specs(state, vec![muster_wire::spec_to_proto(&odd)]);
             assert!(declared(&state).is_err());
             let accepted = Command::PutServices { services: vec![odd.clone()], if_revision: None };
             muster_fixtures::write(&mut state, Timestamp(0), accepted);
@@ -558,8 +534,9 @@ mod tests {
     #[test]
     fn spec_key_is_refused_until_its_feature_level_is_active() {
         let mut db = muster_fixtures::service("db");
-        db.tasks[0].driver.as_exec_mut().unwrap().umask = Some(0o27);
-        let state = State { features: features::LEVEL_3_STRICT_APPLY, ..muster_fixtures::newest() };
+        let state = State { features: features::PREVIOUS, ..muster_fixtures::newest() };
+        assert_eq!(check_features(&state, &db), Ok(()));
+        db.placement.portable_data = ["/var/lib/db".to_owned()].into();
         assert_eq!(check_features(&state, &db), Err(ApiError::NotInForce("db".into())));
     }
 

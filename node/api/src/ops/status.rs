@@ -121,7 +121,7 @@ impl Operations {
     ) -> Result<v1::ListServicesReply, ApiError> {
         if !request.data_of_project.is_empty() {
             let known = super::data::known_services(&state, &request.data_of_project);
-            let records_data = state.has_features(muster_core::state::features::LEVEL_20_DATA_RECORDS);
+            let records_data = !state.is_upgrading();
             return Ok(v1::ListServicesReply {
                 known,
                 records_data,

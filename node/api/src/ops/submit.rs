@@ -28,7 +28,7 @@ impl Operations {
         }
         let command = super::conditions::conditional(context, command);
         self.wait_for_bootstrap(context).await?;
-        command.required_level().map_or(Ok(()), |level| self.state().require_features(level))?;
+
         let had_proposed = context.note.set_may_be_applied(true);
         let submitted = self.handles.proposer.submit_for(&context.actor, request, command, context.timeout);
         let outcome = tokio::select! {

@@ -8,7 +8,7 @@ use muster_core::reason::Cause;
 use muster_core::refusal::Refusal;
 use muster_core::scheduler::{Item, ItemAction};
 use muster_core::spec::ServiceSpec;
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_core::volume::{Import, OperatorCommand, Restore, VolumeCommand};
 use muster_proto::v1;
 use muster_proto::v1::act_on_volume_request::Act;
@@ -140,7 +140,6 @@ struct Volumes<'a> {
 
 impl<'a> Volumes<'a> {
     fn of(state: &'a State, service: &str, volume: &str) -> Result<Self, ApiError> {
-        state.require_features(features::LEVEL_14_VOLUMES)?;
         let volume = (!volume.is_empty()).then(|| VolumeName::new(volume)).transpose();
         let volume = volume.map_err(|error| ApiError::Invalid(error.to_string()))?;
         Ok(Self { state, service: convert::service_name(service)?, volume })
@@ -230,7 +229,6 @@ impl<'a> Volumes<'a> {
     }
 
     fn restore(&self, snapshot: Revision) -> Result<Prepared, ApiError> {
-        self.state.require_features(features::LEVEL_15_VOLUME_CHECKS)?;
         let volume = self.required_volume()?;
         let message =
             format!("volume {}/{volume} is restored from its snapshot when the service starts", self.service);
@@ -245,7 +243,6 @@ impl<'a> Volumes<'a> {
     }
 
     fn forget_differences(&self) -> Result<Prepared, ApiError> {
-        self.state.require_features(features::LEVEL_15_VOLUME_CHECKS)?;
         let service = &self.service;
         Ok(Prepared::new(
             OperatorCommand::ForgetDifferences,

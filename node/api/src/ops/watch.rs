@@ -80,7 +80,7 @@ impl Watcher {
     async fn send_past(&mut self) -> Result<(), Closed> {
         let v1::WatchRequest { follow, since_revision, since_ms, after_seq, limit, .. } = self.request;
         let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
-        // Older clients resume with a revision and no limit.
+        // A client may also resume with a revision and no limit.
         if after_seq.is_some() || (follow && since_revision > 0 && limit.is_none()) {
             // A limit would leave a hole between the past events and the new ones.
             let limit = if follow { None } else { limit };

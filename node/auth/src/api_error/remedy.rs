@@ -128,7 +128,6 @@ pub const REMEDIES: &[(&str, &str)] = &[
         "MU1087",
         "GET /v1/whoami shows the scope of the token; other operations need another token or an operator",
     ),
-    ("MU1088", "upgrade musterctl and use --selector, or run 'musterctl service remove SERVICE'"),
     ("MU2001", "try again in a second; 'musterctl raft status --stale' shows this agent's local view"),
     (
         "MU2002",

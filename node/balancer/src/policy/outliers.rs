@@ -381,7 +381,6 @@ impl Pool {
                 is_set_aside: false,
                 fault: None,
                 proof: self.proof(member, now),
-                suspect_errors: 0,
             };
             if member.is_ready() {
                 let failures = failures.filter(|failures| now < failures.last + UNREACHABLE.1);

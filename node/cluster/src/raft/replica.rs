@@ -50,6 +50,11 @@ pub trait Replica: Send + Sync + 'static {
     /// [`FatalApply`] when the command cannot be decoded.
     fn apply(&mut self, at: Position, payload: Bytes) -> Result<Option<Reply>, FatalApply>;
 
+    /// Whether the commands since the previous call should be followed by a snapshot.
+    fn take_snapshot_request(&mut self) -> bool {
+        false
+    }
+
     /// A membership has been committed and is in force from here on.
     fn apply_membership(&mut self, membership: &MembershipView);
 

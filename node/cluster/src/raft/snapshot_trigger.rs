@@ -17,13 +17,13 @@ pub(crate) struct SnapshotTrigger(Arc<Inner>);
 struct Inner {
     most: u64,
     bytes: AtomicU64,
-    is_too_much: Notify,
+    is_due: Notify,
 }
 
 impl SnapshotTrigger {
     /// Requests a snapshot after `most` bytes.
     pub(super) fn new(most: u64) -> Self {
-        Self(Arc::new(Inner { most, bytes: AtomicU64::new(0), is_too_much: Notify::new() }))
+        Self(Arc::new(Inner { most, bytes: AtomicU64::new(0), is_due: Notify::new() }))
     }
 
     /// Counts an applied command.
@@ -32,8 +32,13 @@ impl SnapshotTrigger {
         if self.0.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes) >= self.0.most {
             // The count is reset even if no snapshot can be taken, so the next attempt follows after the same number of bytes.
             self.saved();
-            self.0.is_too_much.notify_one();
+            self.request();
         }
+    }
+
+    /// Has a snapshot taken soon, also if Raft is still replaying the log.
+    pub(super) fn request(&self) {
+        self.0.is_due.notify_one();
     }
 
     /// Resets the count when a snapshot is taken.
@@ -47,7 +52,7 @@ impl SnapshotTrigger {
         let mut newest = None;
         let mut before = None;
         loop {
-            self.0.is_too_much.notified().await;
+            self.0.is_due.notified().await;
             let taken = raft.metrics().borrow_watched().snapshot.as_ref().map(|at| position(at).index);
             if taken != newest {
                 before = std::mem::replace(&mut newest, taken);

@@ -70,7 +70,10 @@ impl StateMachine {
         let mut replica = self.replica.take().ok_or_else(replica_gone)?;
         let is_small = command.len() <= SMALL_COMMAND_BYTES;
         let apply = move || (replica.apply(at, command), replica);
-        let (reply, replica) = if is_small { apply() } else { muster_base::blocking::run(apply).await? };
+        let (reply, mut replica) = if is_small { apply() } else { muster_base::blocking::run(apply).await? };
+        if replica.take_snapshot_request() {
+            self.snapshot_trigger.request();
+        }
         self.replica = Some(replica);
         reply.map_err(|error| {
             tracing::error!(index = at.index, %error, "cannot apply a command from the log");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use muster_auth::issue::{self, Issued};
 use muster_base::clock;
 use muster_core::state::State;
-use muster_core::state::features::LEVEL_11_BEARER_TOKENS;
+
 use muster_core::time::Timestamp;
 use muster_tls::{HostName, Identity, KeyPair};
 use tokio::time::Instant;
@@ -38,9 +38,7 @@ impl Renewal {
             |Request(names, at): &Request| *names == wanted && clock::monotonic() < *at + REQUEST_INTERVAL;
         let outcome = if state.signing_authority().is_some_and(|authority| !authority.key.0.is_empty()) {
             sign_again(state, identity).and_then(|(key, issued)| self.take(key, issued))
-        } else if state.has_features(LEVEL_11_BEARER_TOKENS) && !last_request.as_ref().is_some_and(is_recent)
-        {
-            // Before that feature level, a member may run a version that signs without names.
+        } else if !last_request.as_ref().is_some_and(is_recent) {
             *last_request = Some(Request(wanted.clone(), clock::monotonic()));
             self.renew(state).await
         } else {

@@ -7,7 +7,8 @@ use crate::command::{
 };
 use crate::id::{NodeId, Revision, ServiceName};
 use crate::spec::ServiceSpec;
-use crate::state::{State, features};
+use crate::state::State;
+use crate::state::rules::Rules;
 
 /// An operation and its target.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +38,7 @@ impl Act {
             | Command::Fenced { .. }
             | Command::Reopen { .. }
             | Command::NoteAgent { .. }
-            | Command::RaiseFeatures { .. }
+            | Command::RaiseFeatures { .. } | Command::ForceRaise { .. }
             | Command::NotePaths { .. }
             | Command::ReportHost { .. } | Command::ClaimRepaired(_)
             | Command::CorrectClock { .. }
@@ -106,7 +107,7 @@ impl Act {
 
 /// The leader proposes an empty `KeepServices` to end the records of stable failovers, and waits that have expired.
 fn ends_recoveries(state: &State, services: &[ServiceName]) -> bool {
-    services.is_empty() && state.has_features(features::LEVEL_14_STABLE_RECOVERIES)
+    services.is_empty() && state.has_rules(Rules::V0_3)
 }
 
 fn joined(services: &[ServiceName]) -> String {
@@ -126,7 +127,7 @@ fn of_rollout(decision: RolloutDecision) -> &'static str {
 
 fn of_removal(state: &State, node: NodeId, host_is_off: bool) -> Act {
     // The audit trail is part of the state.
-    let is_recorded = host_is_off && state.has_features(features::LEVEL_3_STRICT_APPLY);
+    let is_recorded = host_is_off && state.has_rules(Rules::V0_1B);
     let off = if is_recorded { " host-is-off" } else { "" };
     Act::new("node remove", format!("{}{off}", state.name_of(node)))
 }

@@ -217,8 +217,8 @@ problem_kinds! {
     /// acknowledges heartbeats only while its agent runs.
     VOTER_PROCESS = "voter_process": Host, Warning, None,
         Step("correct the cause before you stop agents, because leases may depend on the agent of this host");
-    /// An instance was started before an [upgrade](../how-to/upgrade.md#from-030-or-older) enabled suspension, so it is killed
-    /// when its lease expires. Reported once all agents are upgraded. A host names at most eight instances at a time.
+    /// An instance was started without suspension, so it is killed
+    /// when its lease expires. A host names at most eight instances at a time.
     NOT_SUSPENDABLE = "not_suspendable": Host, Advice, None, InMessage;
     /// Within the last 10 minutes, the guard or one of its helpers [occupied a CPU](../decisions/0047-reaping.md) at real-time priority,
     /// and was demoted for a moment. Other processes on that CPU may have stalled for up to half a second.

@@ -7,8 +7,8 @@ use crate::command::Role;
 use crate::id::ServiceName;
 use crate::spec::selector::{NODE_LABEL, Requirement};
 use crate::spec::{Labels, Mode, ServiceSpec};
+use crate::state::State;
 use crate::state::node::Node;
-use crate::state::{State, features};
 
 /// A service with data on its host.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ impl<'a> LocalData<'a> {
             return Some(Self { spec, name: None, pinned_to: Some(node) });
         }
         // The first start binds it, which has a problem of its own.
-        if state.has_features(features::LEVEL_20_DATA_RECORDS) {
+        if !state.is_upgrading() {
             return None;
         }
         let name = Some(spec.local_data().next()?);

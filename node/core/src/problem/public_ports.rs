@@ -8,7 +8,7 @@ use super::{Problem, kind};
 use crate::id::{NodeId, ServiceName};
 use crate::spec::ServiceSpec;
 use crate::spec::driver::container::Protocol;
-use crate::state::{State, features};
+use crate::state::State;
 
 /// The most problems of one host. Advice must leave room in its report.
 const MAX_REPORTED: usize = 4;
@@ -109,7 +109,7 @@ impl HostNetwork {
     pub fn problems(&self, state: &State, node: NodeId) -> Vec<Problem> {
         let own = state.nodes.get(&node).map(|node| node.service_addresses()).unwrap_or_default();
         // A node on a loopback address is part of a trial on one machine.
-        if !state.has_features(features::LEVEL_15_PUBLIC_PORTS) || own.iter().any(IpAddr::is_loopback) {
+        if own.iter().any(IpAddr::is_loopback) {
             return Vec::new();
         }
         let mut found: BTreeSet<(&ServiceName, u16, IpAddr, &str)> = BTreeSet::new();

@@ -3,7 +3,7 @@
 use super::{Problem, kind};
 use crate::id::{NodeId, SlotId};
 use crate::spec::Mode;
-use crate::state::{State, features};
+use crate::state::State;
 
 /// The maximum number of instances that are reported individually. It leaves room in the report for other problems.
 const MAX_NAMED: usize = 8;
@@ -11,10 +11,6 @@ const MAX_NAMED: usize = 8;
 /// The advice for a node whose guard runs these slots without a suspension limit.
 #[must_use]
 pub fn problems(state: &State, node: NodeId, without_suspension: &[SlotId]) -> Vec<Problem> {
-    // An agent below this level would show the advice as a warning.
-    if !state.has_features(features::LEVEL_16_LEASE_REPORTS) {
-        return Vec::new();
-    }
     let name = state.name_of(node);
     let mut slots = without_suspension.iter().filter(|slot| needs_restart(state, node, slot));
     let named = slots.by_ref().take(MAX_NAMED).map(|slot| {

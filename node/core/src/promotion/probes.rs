@@ -9,7 +9,8 @@ use super::{Activity, Context, MemberId, Quorum, ReplicaSet};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::probe::{Outcome, Probe, kind};
 use crate::spec::WhenAlone;
-use crate::state::{State, features};
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::time::Timestamp;
 
 /// A primary does not step down for a full or slow disk within this time after another member has failed.
@@ -69,10 +70,8 @@ impl ProbeEvaluation<'_> {
             kind::START => counts_unless_primary_shares(self.failure_on_primary(kind::START) == Some(cause)),
             kind::WRITE => Consequence::CountsAgainst(member),
             // Older agents store this probe and ignore it, and all must break ties alike.
-            kind::REPLAY if self.state.has_features(features::LEVEL_16_LOG_BOUNDS) => {
-                Consequence::CountsAgainst(member)
-            }
-            kind::PROGRAMS if self.state.has_features(features::LEVEL_18_HOST_UPDATES) => {
+            kind::REPLAY if self.state.has_rules(Rules::V0_5) => Consequence::CountsAgainst(member),
+            kind::PROGRAMS if self.state.has_rules(Rules::V0_5) => {
                 counts_unless_primary_shares(self.outcome_on_primary(kind::PROGRAMS).is_some())
             }
             kind::SLOTS => Consequence::Reported,
@@ -115,7 +114,7 @@ impl State {
         let mut steady = BTreeMap::new();
         let Some(primary) = set.primary() else { return steady };
         let Some(primary_report) = set.primary_report() else { return steady };
-        if !primary.is_open || set.is_offline_for_upgrade() || !self.has_features(features::LEVEL_15_PROBES) {
+        if !primary.is_open || set.is_offline_for_upgrade() || !self.has_rules(Rules::V0_4) {
             return steady;
         }
 

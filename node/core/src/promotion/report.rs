@@ -66,12 +66,12 @@ pub struct Report {
     pub problem: Option<String>,
     /// Its work in a major upgrade (P15).
     pub upgrade: Option<Box<UpgradeReport>>,
-    /// Its replication slots (P16). The `postgres` runner of release 0.2.0 reports none, and also ignores changed passwords.
+    /// Its replication slots (P16).
     pub slots: Option<SlotReport>,
     /// PostgreSQL primary: the state of its WAL archive.
     pub archive: Option<ArchiveReport>,
     /// PostgreSQL: the declared roles that this run, as a primary, has created with their databases or has failed to create for
-    /// good. `None`: the task declares none, or its runner is older than feature level 19.
+    /// good. `None`: the task declares none.
     pub declared_roles: Option<BTreeSet<String>>,
     /// The last role of foreign data that a removed service has left. Stored from feature level 19.
     pub former_role: Option<FormerRole>,

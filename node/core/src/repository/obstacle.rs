@@ -2,8 +2,9 @@
 
 use crate::id::{NodeId, ServiceName};
 use crate::repository::{JobKind, RestoreStage};
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::state::slot::{Phase, Placement};
-use crate::state::{State, features};
 
 impl State {
     /// The placements that must have stopped before a service's data is exchanged.
@@ -27,7 +28,7 @@ impl State {
         service: &ServiceName,
         first: Option<NodeId>,
     ) -> Option<String> {
-        if !self.has_features(features::LEVEL_19_SAFE_RESTORES) {
+        if !self.has_rules(Rules::V0_6) {
             return None;
         }
 
@@ -55,7 +56,7 @@ impl State {
 
     /// The same for a rollback. The previous data needs its own hosts for an election, whether or not the service runs there now.
     pub(crate) fn rollback_obstacle(&self, service: &ServiceName) -> Option<String> {
-        if !self.has_features(features::LEVEL_19_SAFE_RESTORES) {
+        if !self.has_rules(Rules::V0_6) {
             return None;
         }
         if let Some(obstacle) = self.data_switch_obstacle(service, None) {

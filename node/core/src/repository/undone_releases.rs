@@ -6,7 +6,8 @@ use crate::id::ServiceName;
 use crate::problem::{Problem, kind};
 use crate::spec::backup::Method;
 use crate::spec::release::job_name;
-use crate::state::{State, features};
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::time::Timestamp;
 
 impl State {
@@ -36,7 +37,7 @@ impl State {
         let service = self.services.get(name)?;
         let job = self.release_job(name)?;
         let succeeded = job.job.as_ref()?.last_success?;
-        if !self.has_features(features::LEVEL_19_SAFE_RESTORES) || service.awaits_release() {
+        if !self.has_rules(Rules::V0_6) || service.awaits_release() {
             return None;
         }
 

@@ -9,15 +9,16 @@ use super::simulate::{longest_replace_after, settle};
 use crate::control_plane::{Facts, next_change};
 use crate::id::{NodeId, ServiceName, SessionId, SlotId};
 use crate::spec::Mode;
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::state::session::{Contact, Session};
 use crate::state::slot::{Phase, Placement};
-use crate::state::{State, features};
 
 /// The longest `suspend_for` of each session that may have suspended tasks which should resume.
 #[must_use]
 pub fn suspension_limits(state: &State) -> BTreeMap<SessionId, Duration> {
     let mut limits = BTreeMap::new();
-    if state.pause.is_some() || !state.has_features(features::LEVEL_15_SUSPENSION) {
+    if state.pause.is_some() || !state.has_rules(Rules::V0_4) {
         return limits;
     }
 

@@ -13,7 +13,7 @@ use super::work_queue::is_up;
 use crate::id::{NodeId, SlotId};
 use crate::plan::{ActionKind, Target};
 use crate::spec::{Failback, Mode, Preference, Resources, ServiceSpec};
-use crate::state::features;
+use crate::state::rules::Rules;
 use crate::state::service::Service;
 use crate::state::session::Session;
 use crate::state::slot::{Failure, Phase, Placement};
@@ -45,7 +45,7 @@ pub(super) fn ask(context: &PlanContext<'_>, slot: &SlotId, purpose: Purpose) ->
 /// Whether the host has probed the requirements of the current spec. No instance is stopped for that spec before then.
 pub(super) fn has_probed(context: &PlanContext<'_>, node: NodeId, service: &Service) -> bool {
     // Older agents do not report which spec they have probed.
-    let is_reported = context.state.has_features(features::LEVEL_5_HOST_PROBES);
+    let is_reported = context.state.has_rules(Rules::V0_1B);
     !is_reported
         || context.state.session_of(node).is_some_and(|session| context.state.has_checked(session, service))
 }
@@ -352,7 +352,7 @@ fn preferred(context: &PlanContext<'_>, slot: &SlotId, from: NodeId) -> Option<C
 /// The failure that prevents a failback to a node. Time alone is no evidence that the node has recovered, and each attempt on
 /// a broken node would be an outage.
 fn blocking_failure<'a>(context: &'a PlanContext<'_>, slot: &SlotId, node: NodeId) -> Option<&'a Failure> {
-    if !context.state.has_features(features::LEVEL_14_SAFE_PLACEMENT) {
+    if !context.state.has_rules(Rules::V0_3) {
         return None;
     }
     context.state.slots.get(slot)?.unresolved_failure(node)

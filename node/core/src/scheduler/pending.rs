@@ -9,8 +9,9 @@ use super::placement_query::{PlacementQuery, Purpose};
 use super::refused::Refused;
 use crate::id::NodeName;
 use crate::spec::Mode;
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::state::service::Service;
-use crate::state::{State, features};
 use crate::time::Timestamp;
 
 /// How long a new service waits for the reports of all hosts. A host needs this long to time out on a hung file system.
@@ -37,7 +38,7 @@ impl PlacementQuery<'_> {
     fn is_first_placement(&self) -> bool {
         self.purpose == Purpose::Place
             && self.fit.entry.is_none()
-            && self.context.state.has_features(features::LEVEL_8_SAFE_ROLLOUTS)
+            && self.context.state.has_rules(Rules::Recovered)
     }
 
     /// Whether the service is so new that hosts may not have reported on it yet.

@@ -136,14 +136,6 @@ impl ServiceSpec {
         let has_shared_disk = self.tasks.iter().flat_map(|task| &task.mounts).any(super::Mount::is_shared);
         self.mode != Mode::Job && (self.pinned || has_shared_disk || self.local_data().next().is_some())
     }
-
-    /// Whether it uses a key of feature level 17.
-    pub(super) fn has_backup_keys(&self) -> bool {
-        self.backup != BackupPolicy::default()
-            || self.placement.only_primary
-            || (self.rpo.is_some() && !self.read_only_standbys.values().any(Duration::is_zero))
-            || self.backup_method() == Some(Method::Dump)
-    }
 }
 
 pub(super) fn check(spec: &ServiceSpec) -> Result<(), SpecError> {

@@ -78,9 +78,6 @@ pub trait DriverTable {
     /// The strongest enforcement that this driver supports.
     fn enforcement(&self) -> Enforcement;
 
-    /// The feature level that agents need to support these settings.
-    fn features(&self) -> u32;
-
     /// Writes the driver's table into a task's entry in a service file, omitting defaults.
     fn print(&self, task: &mut TaskEntry);
 

@@ -32,6 +32,12 @@ pub enum TimeError {
     Range(String),
 }
 
+/// The syntax that JSON Schemas state.
+pub const PATTERN: &str =
+    "([0-9]+d)?([0-9]+([.][0-9]+)?h)?([0-9]+([.][0-9]+)?m(in)?)?([0-9]+([.][0-9]+)?s)?([0-9]+ms)?";
+/// About 9,000 years. The parser would refuse the days of a much longer duration when it is printed.
+const MAX: Duration = Duration::from_millis(1 << 48);
+
 /// The printed units, longest first, in milliseconds.
 const UNITS: [(&str, u64); 5] =
     [("d", 24 * 3_600_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
@@ -41,10 +47,18 @@ impl FromStr for Time {
 
     fn from_str(text: &str) -> Result<Self, TimeError> {
         let form = || TimeError::Form(text.to_owned());
+        // The parser would read a time of day, such as 10:30:00, as a duration.
+        if text.contains(':') {
+            return Err(form());
+        }
         let span = SpanParser::new().parse_span(text).map_err(|_| form())?;
         let signed = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| form())?;
         let duration = Duration::try_from(signed).map_err(|_| form())?;
-        if duration.subsec_nanos().is_multiple_of(1_000_000) { Ok(Self(duration)) } else { Err(form()) }
+        if duration <= MAX && duration.subsec_nanos().is_multiple_of(1_000_000) {
+            Ok(Self(duration))
+        } else {
+            Err(form())
+        }
     }
 }
 
@@ -141,9 +155,22 @@ mod tests {
 
     #[test]
     fn invalid_durations_are_rejected() {
-        for text in
-            ["", "30", "s", "1us", "-1s", "1s1h", "1s1s", "1mo", "1x", "١s", "1ms2", "99999999999999999999s"]
-        {
+        for text in [
+            "",
+            "30",
+            "s",
+            "1us",
+            "-1s",
+            "1s1h",
+            "1s1s",
+            "1mo",
+            "10:30:00",
+            "1344556677889s",
+            "1x",
+            "١s",
+            "1ms2",
+            "99999999999999999999s",
+        ] {
             assert!(matches!(text.parse::<Time>(), Err(TimeError::Form(_))), "{text}");
         }
 
@@ -154,7 +181,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn durations_round_trip(min in 0..1_u64 << 48, more in 0..1_u64 << 48) {
+        fn durations_round_trip(min in 0..1_u64 << 47, more in 0..1_u64 << 47) {
             let min = Time(Duration::from_millis(min));
             let max = Time(min.0 + Duration::from_millis(more));
             prop_assert_eq!(min.to_string().parse(), Ok(min));

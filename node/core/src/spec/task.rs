@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::shorthand::Shorthand;
 use super::{Driver, Enforcement, FileSpec, HostPath, Mount, RoleSpec, ServiceSpec};
 use crate::id::{SecretName, TaskName};
-use crate::state::features;
 
 /// One task of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,43 +103,6 @@ impl TaskSpec {
     #[must_use]
     pub fn all_needs(&self) -> BTreeSet<HostPath> {
         self.needs.iter().chain(self.driver.needs()).cloned().chain(self.folders()).collect()
-    }
-
-    /// The feature level that agents need to support this task.
-    #[must_use]
-    pub fn features(&self) -> u32 {
-        if self.shorthand != Shorthand::default() {
-            return features::LEVEL_19_SHORT_FILES;
-        }
-        if self.release.is_some() {
-            return self.driver.features().max(features::LEVEL_18_RELEASES);
-        }
-        if self
-            .health
-            .as_ref()
-            .is_some_and(|it| it.restart_after.is_some() || matches!(it.check, Check::Path(_)))
-        {
-            return self.driver.features().max(features::LEVEL_16_HEALTH_KEYS);
-        }
-        if self.role.as_ref().is_some_and(|role| !role.probe.is_empty()) {
-            return self.driver.features().max(features::LEVEL_15_ROLE_PROBE);
-        }
-        if self.after.is_some() {
-            return self.driver.features().max(features::LEVEL_13_CONTAINER_GROUPS);
-        }
-        if !self.files.is_empty() {
-            return self.driver.features().max(features::LEVEL_12_FILES);
-        }
-        if self.lends_mounts() {
-            return self.driver.features().max(features::LEVEL_7_CONTAINER_MOUNTS);
-        }
-        if !self.mounts.is_empty() || self.on_failure != OnTaskFailure::Restart {
-            return self.driver.features().max(features::LEVEL_6_DRIVERS);
-        }
-        let is_plain = self.needs.is_empty()
-            && self.restart == Restart::Always
-            && self.health.as_ref().is_none_or(|h| h.start_timeout.is_none() && h.check != Check::Notify);
-        self.driver.features().max(if is_plain { features::LOWEST } else { features::LEVEL_4_TASK_OPTIONS })
     }
 }
 

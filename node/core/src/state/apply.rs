@@ -66,6 +66,7 @@ use crate::lease::membership::Membership;
 use crate::plan::Plan;
 use crate::refusal::Refusal;
 use crate::state::State;
+use crate::state::rules::Rules;
 
 /// The reply to an applied command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -157,9 +158,7 @@ impl State {
     pub fn apply(&mut self, at: Revision, proposal: &Proposal) -> Outcome {
         let before = std::mem::replace(&mut self.revision, at);
         self.now = self.now.max(proposal.stamp);
-        if self.has_features(super::features::LEVEL_11_CONDITIONS)
-            && self.clients.is_key_reused(proposal.request)
-        {
+        if self.has_rules(Rules::V0_2) && self.clients.is_key_reused(proposal.request) {
             return Outcome { reply: Err(Refusal::KeyReused), events: Vec::new(), audit: Vec::new() };
         }
         if let Some(reply) = self.clients.answered(proposal.request) {
@@ -248,7 +247,7 @@ impl State {
         if self.cluster.is_none() && !matches!(command, Command::Bootstrap(_)) {
             return Err(Refusal::NoCluster);
         }
-        command.required_level().map_or(Ok(()), |level| self.require_features(level))
+        command.first_rules().map_or(Ok(()), |rules| self.require_rules(rules))
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm for each command")]
@@ -276,6 +275,7 @@ impl State {
             Command::ReportHost { node, report } => self.report_host(*node, report, events),
             Command::CorrectClock { to } => Ok(self.correct_clock(*to, events)),
             Command::RaiseFeatures { to } => self.raise_features(*to, events),
+            Command::ForceRaise { to } => self.force_raise(*to, events),
             Command::ApplyPlan(plan) => self.apply_plan(plan, events),
             Command::Stopped(stopped) => self.stopped(stopped, events),
             Command::Observe(observation) => self.observe(observation, events),

@@ -3,10 +3,11 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use super::State;
 use super::slot::{InstanceState, Observed, Phase, Slot};
-use super::{State, features};
 use crate::id::{NodeId, SlotId};
 use crate::spec::Mode;
+use crate::state::rules::Rules;
 use crate::time::Timestamp;
 
 /// The number of consecutive crashes that make a loop.
@@ -94,7 +95,7 @@ impl Crashes {
         Some(crashes)
     }
 
-    /// Below [`features::LEVEL_15_PROBES`] no crashes are stored, and only those of the last placement are known.
+    /// Below feature level 15 no crashes are stored, and only those of the last placement are known.
     fn of_last_placement(slot: &Slot) -> Option<Self> {
         if let Some(placement) = slot.current() {
             let Observed { state, since, restarts, message } = &placement.observed;
@@ -136,7 +137,7 @@ impl State {
     /// The crashes of a wanted instance, if it is in a crash loop at `now`. A job has attempts instead.
     #[must_use]
     pub fn crash_loop<'a>(&self, id: &SlotId, slot: &'a Slot, now: Timestamp) -> Option<Cow<'a, Crashes>> {
-        let crashes = if self.has_features(features::LEVEL_15_PROBES) {
+        let crashes = if self.has_rules(Rules::V0_4) {
             Cow::Borrowed(slot.crashes.as_deref()?)
         } else {
             Cow::Owned(Crashes::of_last_placement(slot)?)
@@ -151,7 +152,7 @@ impl State {
 
     /// Updates the crashes of a slot. `before` is the previous report on the same placement.
     pub(super) fn record_crashes(&mut self, id: &SlotId, before: &Observed, report: &CrashReport<'_>) {
-        if !self.has_features(features::LEVEL_15_PROBES) || self.job(&id.service).is_some() {
+        if !self.has_rules(Rules::V0_4) || self.job(&id.service).is_some() {
             return;
         }
         let known = crashes_of(before.state, before.restarts);

@@ -1,15 +1,16 @@
 //! Switches a primary over before its disk is full.
 
-use super::{State, features};
+use super::State;
 use crate::id::ServiceName;
 use crate::probe::{Outcome, Probe, kind};
 use crate::promotion::probes::STEP_DOWN_PAUSE;
 use crate::promotion::{Context, MemberId, ReplicaSet};
+use crate::state::rules::Rules;
 
 impl State {
     /// The outcome of a member's `reserve` probe.
     pub(super) fn reserve_of(&self, name: &ServiceName, set: &ReplicaSet, id: MemberId) -> Option<&Outcome> {
-        if !self.has_features(features::LEVEL_19_DISK_RESERVE) {
+        if !self.has_rules(Rules::V0_6) {
             return None;
         }
         self.probe(set.members.get(&id)?.node?, &Probe::of(kind::RESERVE, name))

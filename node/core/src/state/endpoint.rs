@@ -14,6 +14,7 @@ use crate::id::{Generation, ServiceName, SlotId, TaskName};
 use crate::promotion::{Activity, ReplicaSet};
 use crate::spec::port::AssignedPorts;
 use crate::spec::{Mode, PortSpec, ServedBy, ServiceSpec};
+use crate::state::rules::Rules;
 
 /// One placement, as its clients see it. While a replacement starts, a slot has two.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -145,8 +146,7 @@ impl State {
     /// Whether an update of this service may start an instance beyond its count.
     #[must_use]
     pub fn allows_extra_instance(&self, spec: &ServiceSpec) -> bool {
-        spec.updates_with_extra_instance()
-            || (spec.is_slow_worker() && self.has_features(super::features::LEVEL_19_PROVEN_UPDATES))
+        spec.updates_with_extra_instance() || (spec.is_slow_worker() && self.has_rules(Rules::V0_6))
     }
 
     /// Whether an update may start an extra instance now. It would have none of the local data.

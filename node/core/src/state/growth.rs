@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Node, State, features, labels};
+use super::{Node, State, labels};
 use crate::id::{NodeId, ServiceName};
 use crate::probe::{Probe, kind};
 use crate::scheduler::host_objection;
 use crate::spec::replication::DEFAULT_COUNT;
 use crate::spec::{Mode, ServiceSpec};
+use crate::state::rules::Rules;
 use crate::time::Timestamp;
 
 /// A host has reported a missing user or program within this time after its start. Only failures are reported.
@@ -70,7 +71,7 @@ impl State {
         let set = self.replica_sets.get(name)?;
         let mut member_nodes = set.members.values().filter_map(|member| member.node);
         let has_removed_node = member_nodes.any(|node| !self.nodes.contains_key(&node));
-        if !replication.grows || !has_removed_node || !self.has_features(features::LEVEL_20_DATA_RECORDS) {
+        if !replication.grows || !has_removed_node || !self.has_rules(Rules::V0_7) {
             return None;
         }
 

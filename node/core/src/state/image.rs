@@ -15,10 +15,11 @@ use std::sync::Arc;
 
 use super::node::Node;
 use super::service::Service;
-use super::{State, features, labels};
+use super::{State, labels};
 use crate::id::{Revision, TaskName};
 use crate::spec::driver::container::{ContainerSpec, Engine, Pull};
 use crate::spec::{Driver, HostPath, ServiceSpec};
+use crate::state::rules::Rules;
 
 /// The start of the names under which `musterctl` copies images to the hosts. No registry has them.
 pub const PUSHED_PREFIX: &str = "localhost/muster-pushed/";
@@ -183,7 +184,7 @@ impl State {
     /// Once an unpinned revision runs, only a node that runs it does: another host's copy of the tag may be any other version.
     #[must_use]
     pub fn accepts_pin(&self, node: &Node, service: &Service, container: &ContainerSpec) -> bool {
-        self.has_features(features::LEVEL_8_SAFE_ROLLOUTS)
+        self.has_rules(Rules::Recovered)
             && is_pinnable(container)
             // The job of a release command has the pins of its service.
             && service.spec.release_of().is_none()

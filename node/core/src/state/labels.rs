@@ -8,8 +8,9 @@ use crate::id::NodeId;
 use crate::refusal::Refusal;
 use crate::spec::selector::{NODE_LABEL, Requirement, Test};
 use crate::spec::{Labels, ServiceSpec};
+use crate::state::State;
 use crate::state::node::Node;
-use crate::state::{State, features};
+use crate::state::rules::Rules;
 
 /// The maximum number of labels that a host, or its operators, may assign to a node.
 pub const MAX_LABELS: usize = 256;
@@ -41,10 +42,7 @@ impl State {
     /// Whether this service ignores workers' self-assigned labels: it uses secrets, or a service that does has affinity to it.
     #[must_use]
     pub fn guards_secrets(&self, spec: &ServiceSpec) -> bool {
-        if !self.has_features(features::LEVEL_3_STRICT_APPLY)
-            || spec.placement.require.is_empty()
-            || self.secrets.is_empty()
-        {
+        if !self.has_rules(Rules::V0_1B) || spec.placement.require.is_empty() || self.secrets.is_empty() {
             return false;
         }
         let has_secrets = |spec: &ServiceSpec| spec.secrets().chain(spec.registry_secrets()).next().is_some();

@@ -8,11 +8,12 @@
 
 use std::collections::BTreeSet;
 
+use super::State;
 use super::service::Service;
 use super::slot::{InstanceState, Phase, Placement};
-use super::{State, features};
 use crate::id::{Generation, NodeId, ServiceName, SlotId};
 use crate::reason::{Cause, Reason};
+use crate::state::rules::Rules;
 use crate::time::Timestamp;
 
 /// The number of instances that a reason names.
@@ -103,9 +104,8 @@ impl State {
 
     fn is_protected(&self, service: &Service, placement: &Placement) -> bool {
         let drain = self.nodes.get(&placement.node).and_then(|node| node.drain);
-        let is_member = service.spec.pinned
-            && placement.phase == Phase::Active
-            && self.has_features(features::LEVEL_15_PINNED_MIN_READY);
+        let is_member =
+            service.spec.pinned && placement.phase == Phase::Active && self.has_rules(Rules::V0_4);
         (placement.is_running() || is_member) && !drain.is_some_and(|drain| drain.options.force)
     }
 

@@ -9,15 +9,16 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
+use super::State;
 use super::node::Node;
 use super::service::Service;
 use super::session::Session;
 use super::slot::Slot;
-use super::{State, features};
 use crate::id::{NodeId, Revision, ServiceName, SessionId, SlotId};
 use crate::scheduler::carriers;
+use crate::state::rules::Rules;
 
-/// Recorded from [`features::LEVEL_6_DRIVERS`] on. Only revisions that change [`State::topology`] count.
+/// Recorded from feature level 7 on. Only revisions that change [`State::topology`] count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ModifiedRevisions {
     /// The last revision that may have modified everything. Objects not listed below have not changed since.
@@ -51,7 +52,7 @@ impl State {
 
     /// `None` while the feature level does not track modifications.
     pub(super) fn tables(&self) -> Option<Tables> {
-        self.has_features(features::LEVEL_6_DRIVERS).then(|| Tables {
+        self.has_rules(Rules::V0_1B).then(|| Tables {
             nodes: self.nodes.clone(),
             sessions: self.sessions.clone(),
             services: self.services.clone(),
@@ -102,7 +103,7 @@ impl State {
 
     /// Records that the current entry changed something else, such as the voters or the feature level.
     pub(super) fn mark_all_modified(&mut self) {
-        if self.has_features(features::LEVEL_6_DRIVERS) {
+        if self.has_rules(Rules::V0_1B) {
             self.modified_revision = ModifiedRevisions { all: self.revision, ..ModifiedRevisions::default() };
         }
     }

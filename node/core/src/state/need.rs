@@ -1,10 +1,11 @@
 //! Applies the rule of needed members (PROMOTION.md P19) to the slots and plans of the state.
 
+use super::State;
 use super::slot::Phase;
-use super::{State, features};
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::plan::{Action, ActionKind};
 use crate::promotion::DrainExemption;
+use crate::state::rules::Rules;
 
 impl State {
     /// Why a promotable service needs this instance now, so that a drain must not stop it.
@@ -18,7 +19,7 @@ impl State {
     pub(crate) fn need_against(&self, action: &Action) -> Option<String> {
         let ActionKind::Revoke { generation, target } = action.kind else { return None };
         let slot = &action.slot;
-        if !self.has_features(features::LEVEL_19_NEEDED_MEMBERS) {
+        if !self.has_rules(Rules::V0_6) {
             return None;
         }
         let (set, context) = self.replica_set(&slot.service, self.now)?;

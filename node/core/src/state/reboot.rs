@@ -8,12 +8,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::State;
 use super::node::Node;
 use super::slot::{InstanceState, Phase};
-use super::{State, features};
 use crate::id::{BootId, NodeId, ServiceName, SlotId};
 use crate::problem::replication::Assessment;
 use crate::promotion::ReplicaSet;
+use crate::state::rules::Rules;
 use crate::time::Timestamp;
 
 /// How long a host may take to return from its reboot, and then to recover, before it counts as any other absent host.
@@ -113,7 +114,7 @@ impl State {
     /// The release commands and restores in progress. A reboot would end them, also from the host of their database.
     fn unrepeatable_work(&self) -> Vec<String> {
         let mut causes = Vec::new();
-        if self.has_features(features::LEVEL_19_SAFE_RELEASES) {
+        if self.has_rules(Rules::V0_6) {
             for (name, job) in &self.services {
                 let Some(service) = job.spec.release_of() else { continue };
                 if self.slots_of(name).any(|(_, slot)| slot.current().is_some()) {
@@ -121,7 +122,7 @@ impl State {
                 }
             }
         }
-        if self.has_features(features::LEVEL_19_SAFE_RESTORES) {
+        if self.has_rules(Rules::V0_6) {
             for (name, restore) in &self.data_backups.restores {
                 let is_wanted = self.services.get(name).is_some_and(|service| service.wanted);
                 let is_new = |set: &Arc<ReplicaSet>| set.id == restore.data && set.forks.len() <= 1;

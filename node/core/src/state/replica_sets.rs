@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::node::Node;
 use super::service::Service;
 use super::slot::InstanceState;
-use super::{State, features, labels};
+use super::{State, labels};
 use crate::command::Role;
 use crate::id::{BootId, Generation, NodeId, ServiceName, SlotId};
 use crate::promotion::rules::Sound;
@@ -13,6 +13,7 @@ use crate::promotion::upgrade::UpgradeRequest;
 use crate::promotion::{Activity, Context, Directive, Host, MemberId, ReplicaSet, Report, Restriction};
 use crate::spec::Mode;
 use crate::spec::replication::NODE_PLACEHOLDER;
+use crate::state::rules::Rules;
 use crate::time::Timestamp;
 
 /// The most promotable services in a cluster. Every change of a node or placement is evaluated for each of them.
@@ -57,10 +58,10 @@ impl State {
         let context = Context {
             now,
             revision: self.revision,
-            is_level_14: self.has_features(features::LEVEL_14_VERIFIED_POSITIONS),
-            is_level_15: self.has_features(features::LEVEL_15_DISK_MARKS),
-            is_level_19: self.has_features(features::LEVEL_19_NEEDED_MEMBERS),
-            admits_early: self.has_features(features::LEVEL_15_CONFIRMED_FORKS)
+            is_level_14: self.has_rules(Rules::V0_3),
+            is_level_15: self.has_rules(Rules::V0_4),
+            is_level_19: self.has_rules(Rules::V0_6),
+            admits_early: self.has_rules(Rules::V0_4)
                 && service.spec.replicated_task().is_some_and(|task| task.driver.as_postgres().is_some()),
             policy,
             replace_after: service.spec.replace_after,
@@ -129,7 +130,7 @@ impl State {
     }
 
     fn restriction_of(&self, node: &Node, now: Timestamp) -> Restriction {
-        if node.session.is_none() || !self.has_features(features::LEVEL_19_NEEDED_MEMBERS) {
+        if node.session.is_none() || !self.has_rules(Rules::V0_6) {
             Restriction::None
         } else if node.maintenance {
             Restriction::Maintenance
@@ -174,10 +175,10 @@ impl State {
             peers: self.member_addresses(set),
             further_addresses: node.map(super::completion::further_addresses).unwrap_or_default(),
             probed: self.probed_members(slot, set),
-            stores_probes: self.has_features(features::LEVEL_15_PROBES),
+            stores_probes: self.has_rules(Rules::V0_4),
             settings,
             incarnation,
-            slots: self.has_features(features::LEVEL_14_POSTGRES_SLOTS).then(|| set.slot_order(slot.index)),
+            slots: self.has_rules(Rules::V0_3).then(|| set.slot_order(slot.index)),
             may_step_down,
             has_healthy_successor: has_healthy_standbys && !self.has_recently_failed_peer(slot),
             has_healthy_standbys,

@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 
-use super::{State, features};
+use super::State;
 use crate::spec::{Confirmations, Mode, ServiceSpec};
+use crate::state::rules::Rules;
 
 /// The maximum length of the reason for a decision.
 pub const MAX_REASON_BYTES: usize = 256;
@@ -30,13 +31,13 @@ impl State {
     #[must_use]
     pub fn with_present_count<'a>(&self, spec: &'a ServiceSpec) -> Cow<'a, ServiceSpec> {
         if let Mode::Promotable(replication) = spec.mode
-            && !self.has_features(features::LEVEL_19_DERIVED_DEFAULTS)
+            && !self.has_rules(Rules::V0_6)
         {
             // Older agents store only the number.
             let mode = Mode::Promotable(replication.with_bare_number(replication.confirmed_by()));
             return Cow::Owned(ServiceSpec { mode, ..spec.clone() });
         }
-        if spec.has_ambiguous_zero() && self.has_features(features::LEVEL_20_DATA_RECORDS) {
+        if spec.has_ambiguous_zero() && self.has_rules(Rules::V0_7) {
             let mut resolved = spec.clone();
             resolved.resolve_ambiguous_zero();
             return Cow::Owned(self.with_present_count(&resolved).into_owned());
@@ -47,7 +48,7 @@ impl State {
                 self.services.get(&spec.name).map(|service| service.spec.mode)
             && present.grows
             && present.count < replication.count
-            && self.has_features(features::LEVEL_20_DATA_RECORDS)
+            && self.has_rules(Rules::V0_7)
         {
             // A rollback must not undo the removal of a host. The count rises again when hosts join.
             let mode = Mode::Promotable(replication.with_count(present.count.max(replication.least_count())));

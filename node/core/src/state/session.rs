@@ -10,10 +10,11 @@ use crate::id::{BootId, NodeId, Reopens, Revision, SessionId};
 use crate::lease::terms::Terms;
 use crate::lease::voter::OpenSession;
 use crate::spec::{Enforcement, HostPath, ServiceSpec};
+use crate::state::State;
 use crate::state::fence::Watchdog;
 use crate::state::image::{Version, is_about};
+use crate::state::rules::Rules;
 use crate::state::service::Service;
-use crate::state::{State, features};
 use crate::time::{Timestamp, Timing};
 
 /// Whether the voters receive a session's heartbeats, as far as the state knows (LEASES.md R25).
@@ -68,7 +69,7 @@ pub struct Session {
     pub reopens: Reopens,
     /// When it was opened.
     pub opened: Timestamp,
-    /// Whether its heartbeats arrive; always `Heard` below [`features::LEVEL_14_SAFE_PLACEMENT`].
+    /// Whether its heartbeats arrive; always `Heard` below feature level 14.
     pub contact: Contact,
     /// The time since which its host is known to have no agent. Running instances continue, but no new ones can start.
     pub agent_gone: Option<Timestamp>,
@@ -163,14 +164,10 @@ impl State {
         self.session_of(node).is_some_and(|session| session.deferred_close.is_none())
     }
 
-    /// Whether agents report if their host can run this service. For virtual IPs they do from [`features::LEVEL_8_VIP_CHECKS`] on.
+    /// Whether agents report if their host can run this service. For virtual IPs they do from feature level 9 on.
     #[must_use]
     pub fn checks_hosts_for(&self, spec: &ServiceSpec) -> bool {
-        if self.has_features(features::LEVEL_8_VIP_CHECKS) {
-            spec.depends_on_host()
-        } else {
-            spec.needs().next().is_some()
-        }
+        if self.has_rules(Rules::Recovered) { spec.depends_on_host() } else { spec.needs().next().is_some() }
     }
 
     /// Whether the session's agent has checked its host for the current spec of the service. Only updates wait for that.

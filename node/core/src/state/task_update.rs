@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use super::State;
 use super::service::Service;
 use super::slot::{InstanceState, Phase, Placement};
-use super::{State, features};
 use crate::id::{Revision, SlotId, TaskName};
 use crate::lifecycle::{Order, is_holder};
 use crate::spec::{ContainerSpec, Driver, Mode, PortSpec, ServiceSpec, TaskSpec, mount};
+use crate::state::rules::Rules;
 
 /// The restart of some tasks with another version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,7 +120,7 @@ impl State {
     /// The tasks whose restart gives a placement the current version of its service. `None` if it needs a new placement.
     pub(crate) fn tasks_to_update(&self, slot: &SlotId, placement: &Placement) -> Option<BTreeSet<TaskName>> {
         let service = self.services.get(&slot.service)?;
-        let is_eligible = self.has_features(features::LEVEL_19_TASK_UPDATES)
+        let is_eligible = self.has_rules(Rules::V0_6)
             && service.spec.mode == Mode::Exclusive
             && service.wanted
             && placement.phase == Phase::Active

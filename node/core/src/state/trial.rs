@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use super::State;
 use super::service::Service;
 use super::slot::{Phase, Placement};
-use super::{State, features};
 use crate::id::{Generation, NodeId, ServiceName, SlotId};
+use crate::state::rules::Rules;
 use crate::time::Timestamp;
 
 /// The longest wait for evidence. An ingress decides within a minute, so this applies only if its report does not arrive.
@@ -90,7 +91,7 @@ impl State {
         &'a self,
         name: &'a ServiceName,
     ) -> impl Iterator<Item = &'a Placement> {
-        let keeps_old = self.has_features(features::LEVEL_19_PROVEN_UPDATES);
+        let keeps_old = self.has_rules(Rules::V0_6);
         self.slots_of(name).flat_map(move |(_, slot)| {
             let older = slot.placements.iter().rev().skip(1);
             let kept = older.filter(move |placement| keeps_old && placement.phase == Phase::Active);

@@ -6,7 +6,8 @@ use crate::id::VolumeName;
 use crate::spec::ServiceSpec;
 use crate::spec::file::Size;
 use crate::spec::volume::{MAX_VOLUMES, VolumeSpec};
-use crate::state::{State, features};
+use crate::state::State;
+use crate::state::rules::Rules;
 
 fn declares(spec: &ServiceSpec, name: &VolumeName) -> bool {
     spec.volumes.iter().any(|declared| declared.name == *name)
@@ -39,8 +40,7 @@ impl State {
         let service = &spec.name;
 
         // A changed name would otherwise start the service on an empty volume. DATA.md D3 covers that if it has the previous spec.
-        let has_general_check =
-            self.has_features(features::LEVEL_20_DATA_RECORDS) && self.last_spec(service).is_some();
+        let has_general_check = self.has_rules(Rules::V0_7) && self.last_spec(service).is_some();
         let present = self.services.get(service).map(|declared| &declared.spec);
         let is_in_use = |volume: &&Volume| present.is_none_or(|present| declares(present, &volume.name));
         let mut in_use = set.volumes.iter().filter(is_in_use);

@@ -13,7 +13,8 @@ use crate::scheduler::{self, Refused};
 use crate::spec::file::Size;
 use crate::spec::volume::{DEFAULT_REPLACE_AFTER, FileSystem};
 use crate::state::node::Node;
-use crate::state::{State, features, labels};
+use crate::state::rules::Rules;
+use crate::state::{State, labels};
 use crate::time::Timestamp;
 
 /// The label whose values the two copies do not share, if possible.
@@ -87,7 +88,7 @@ impl<'a> Choice<'a> {
 
     /// Why the service could never fail over to a node.
     fn refusal(&self, node: &Node) -> Option<Refused> {
-        if !self.state.has_features(features::LEVEL_15_VOLUME_CHECKS) {
+        if !self.state.has_rules(Rules::V0_4) {
             return None;
         }
         scheduler::host_objection(self.state, self.service, node)
@@ -205,7 +206,7 @@ impl<'a> Choice<'a> {
     /// only has a fault.
     pub(crate) fn allows_single_copy(&self) -> bool {
         let state = self.state;
-        if !state.has_features(features::LEVEL_19_SINGLE_COPIES) || state.needs_both_copies(self.service) {
+        if !state.has_rules(Rules::V0_6) || state.needs_both_copies(self.service) {
             return false;
         }
         let admitted: Vec<NodeId> = self.admitted().map(|node| node.id).collect();
@@ -343,7 +344,7 @@ impl State {
         // A host that has lost the files of its copy can store a new one. A disk that has failed would fail again.
         let has_lost_files = old.is_allocated
             && self.fresh_report(old).is_some_and(|report| set.has_lost_files(report))
-            && self.has_features(features::LEVEL_15_LOST_COPIES);
+            && self.has_rules(Rules::V0_4);
         (same_host_fits && has_lost_files).then_some(from)
     }
 }

@@ -3,8 +3,9 @@
 use super::VolumeSet;
 use crate::id::{NodeId, ServiceName};
 use crate::probe::{Outcome, Probe, kind};
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::state::slot::Phase;
-use crate::state::{State, features};
 
 /// The probes that both hosts must have passed for redundancy. A full file system does not count, because it is full on both.
 const NEEDED: [&str; 2] = [kind::WRITE, kind::DRBD];
@@ -43,7 +44,7 @@ impl State {
             is_open && self.failed_probes(peer, service).all(|(probe, _)| probe.kind == kind::DRBD)
         };
 
-        self.has_features(features::LEVEL_15_PROBES)
+        self.has_rules(Rules::V0_4)
             && is_placed
             && !self.is_held()
             && self.pause.is_none()

@@ -59,21 +59,6 @@ impl DataHistory {
 }
 
 impl Pool {
-    /// The report without the fields that agents below feature level 15 would drop from their state.
-    #[must_use]
-    pub fn at_level_14(self) -> Self {
-        let Self { location, endpoint, free_bytes, has_xfs, error, unknown, undeleted, .. } = self;
-        Self {
-            location,
-            endpoint,
-            free_bytes,
-            has_xfs,
-            error: error.or(undeleted),
-            unknown,
-            ..Self::default()
-        }
-    }
-
     /// The report of a host that has no local volumes, as below feature level 20.
     #[must_use]
     pub fn at_level_19(self) -> Self {

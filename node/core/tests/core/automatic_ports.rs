@@ -8,7 +8,6 @@ use muster_core::id::NodeId;
 use muster_core::scheduler;
 use muster_core::spec::port::{AUTOMATIC_PORTS, AutomaticPort};
 use muster_core::spec::{Mode, OnUpdateFailure, PortSpec, ServiceSpec};
-use muster_core::state::features;
 use muster_core::state::slot::InstanceState;
 
 use super::late::current;
@@ -170,9 +169,7 @@ fn the_extra_instance_is_the_first_canary() {
 }
 
 #[test]
-fn automatic_ports_need_upgraded_agents_and_a_restart() {
-    let mut world = World::with_features(2, 1, features::LEVEL_17_REPOSITORY);
-    assert!(world.put(web(1, 1)).reply.is_err());
+fn a_renamed_automatic_port_needs_a_restart() {
     let mut changed = web(1, 1);
     changed.named_ports[0].publish = Some(80);
     assert!(!web(1, 1).needs_rollout(&changed));

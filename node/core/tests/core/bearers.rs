@@ -10,9 +10,9 @@ use muster_core::refusal::Refusal;
 use muster_core::state::bearer::{
     BearerCommand, BearerGrant, BearerKind, BearerOwner, MAX_LOGINS_PER_OWNER, bearer_id,
 };
-use muster_core::state::features;
 use muster_core::time::Timestamp;
 
+use crate::levels;
 use crate::world::World;
 
 fn ann() -> UserName {
@@ -132,7 +132,7 @@ fn further_logins_replace_the_oldest_of_their_owner_but_no_api_token() {
 
 #[test]
 fn tokens_need_their_feature_level() {
-    let mut world = World::with_features(1, 1, features::LEVEL_10_PROMOTABLE);
+    let mut world = World::with_features(1, 1, levels::RECOVERED);
     assert!(world.apply(create(grant(1, BearerKind::Api, UserRole::Viewer))).reply.is_err());
     assert!(world.state.users.is_empty());
 }

@@ -298,17 +298,11 @@ fn auto_chooses_five_from_seven_nodes_on_and_a_loss_does_not_lower_it() {
 }
 
 #[test]
-fn older_outgoing_voters_cannot_vouch_for_the_remaining_ones() {
-    for (level, is_safe) in [(8, false), (9, true)] {
-        let mut world = World::with_features(5, 5, level);
-        let all = ids(&world);
-        lose(&mut world, all[2]);
-        assert_eq!(
-            is_safe_step(&world.state, &facts(&world), &all[..3].iter().copied().collect()),
-            is_safe,
-            "level {level}"
-        );
-    }
+fn outgoing_voters_vouch_for_the_remaining_ones() {
+    let mut world = World::new(5, 5);
+    let all = ids(&world);
+    lose(&mut world, all[2]);
+    assert!(is_safe_step(&world.state, &facts(&world), &all[..3].iter().copied().collect()));
 }
 
 #[test]

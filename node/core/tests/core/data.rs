@@ -8,8 +8,8 @@ use muster_core::data::{DataCommand, Home};
 use muster_core::id::NodeId;
 use muster_core::spec::file::ServiceEntry;
 use muster_core::spec::{Driver, Mode, ServiceSpec};
-use muster_core::state::features::LEVEL_19_DERIVED_DEFAULTS;
 
+use crate::levels;
 use crate::world::{World, name, slot, spec};
 
 fn with_state(service: &str, directory: &str) -> ServiceSpec {
@@ -87,8 +87,7 @@ fn an_operators_move_binds_the_instance_to_its_new_host() {
 
 #[test]
 fn the_upgrade_binds_the_instances_that_run() {
-    let (mut world, home) =
-        running(World::with_features(3, 3, LEVEL_19_DERIVED_DEFAULTS), with_state("app", "app"));
+    let (mut world, home) = running(World::with_features(3, 3, levels::V0_6), with_state("app", "app"));
     assert!(world.state.data.services.is_empty());
     world.upgrade();
     assert_eq!(world.state.home_of(&slot("app", 0)), Some(Home::Node(home)));

@@ -8,7 +8,6 @@ use muster_core::problem::{FailingInstance, HostReport};
 use muster_core::scheduler;
 use muster_core::spec::{Mode, OnUpdateFailure, PortSpec, ServiceSpec};
 use muster_core::state::endpoint::Readiness::{self, Leaving, Lost, Ready, Starting, Unhealthy};
-use muster_core::state::features;
 use muster_core::state::slot::InstanceState;
 
 use super::late::current;
@@ -265,19 +264,10 @@ fn a_published_port_belongs_to_one_service() {
 }
 
 #[test]
-fn named_ports_wait_for_all_agents_to_be_upgraded() {
-    let mut world = World::with_features(2, 1, features::LEVEL_11_HOOKS);
-    assert!(world.put(web(1, 1)).reply.is_err());
-}
-
-#[test]
-fn near_waits_for_all_agents_to_be_upgraded_and_restarts_nothing() {
+fn near_restarts_nothing() {
     let mut near = web(1, 1);
     near.named_ports[0].near = Some("zone".to_owned());
     assert!(!web(1, 1).needs_rollout(&near));
-    let mut world = World::with_features(2, 1, features::LEVEL_13_JOBS);
-    world.put(web(1, 1)).reply.unwrap();
-    assert!(world.put(near).reply.is_err());
 }
 
 #[test]

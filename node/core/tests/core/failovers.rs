@@ -11,10 +11,10 @@ use muster_core::spec::{Fence, Mode, ServiceSpec};
 use muster_core::state::apply::Outcome;
 use muster_core::state::failover::drill::{self, DrillPlan, Liveness, Subject};
 use muster_core::state::failover::{BUCKETS_MS, FailoverCause, KEPT_FAILOVERS, STABLE_AFTER};
-use muster_core::state::features;
 use muster_core::state::slot::{InstanceState, Placement};
 
 use super::world::{World, name, slot, spec};
+use crate::levels;
 
 fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -196,7 +196,7 @@ fn stopping_the_service_abandons_its_failover() {
 fn planned_moves_and_older_feature_levels_leave_no_record() {
     let mut moved = cluster();
     moved.must(Command::MoveInstance { slot: db(), to: Some(other_node(&moved)) });
-    let mut older = running(World::with_features(3, 3, features::LEVEL_9_FAILOVER_RECORDS - 1), db_spec());
+    let mut older = running(World::with_features(3, 3, levels::V0_1B), db_spec());
     lose_host(&mut older);
     for mut world in [moved, older] {
         world.come_to_rest();

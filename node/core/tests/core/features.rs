@@ -11,6 +11,7 @@ use muster_core::state::features;
 use muster_core::state::slot::{InstanceState, Placement};
 
 use super::world::{GUARD, World, name, slot, spec};
+use crate::levels;
 
 fn describe(world: &mut World, node: NodeId, level: u32) -> Result<(), Refusal> {
     let old = world.state.nodes[&node].description.clone();
@@ -20,26 +21,58 @@ fn describe(world: &mut World, node: NodeId, level: u32) -> Result<(), Refusal> 
 
 #[test]
 fn a_level_is_activated_once_all_agents_support_it() {
-    let mut world = World::with_features(3, 3, features::LEVEL_2_AGENT_NOTES);
-    assert_eq!((world.state.features, world.state.features_to_raise()), (0, None));
+    let mut world = World::with_features(3, 3, levels::V0_1);
+    assert_eq!(world.state.features, 0);
     let nodes: Vec<NodeId> = world.state.nodes.keys().copied().collect();
     for node in &nodes {
-        assert_eq!(world.state.features_to_raise(), None, "an agent would stop at the command");
+        assert_eq!(world.state.due_raise(None), None, "an agent would stop at the command");
         let too_early = world.apply(Command::RaiseFeatures { to: features::HIGHEST }).reply;
         assert!(matches!(too_early, Err(Refusal::AgentTooOld { .. })), "{too_early:?}");
         describe(&mut world, *node, features::HIGHEST).unwrap();
     }
-    assert_eq!(world.state.features_to_raise(), Some(features::HIGHEST));
+    assert_eq!(world.state.due_raise(None), Some(Command::RaiseFeatures { to: features::HIGHEST }));
     world.must(Command::RaiseFeatures { to: features::HIGHEST });
-    assert_eq!((world.state.features, world.state.features_to_raise()), (features::HIGHEST, None));
-    let back = describe(&mut world, nodes[0], features::LEVEL_2_AGENT_NOTES);
+    assert_eq!((world.state.features, world.state.due_raise(None)), (features::HIGHEST, None));
+    let back = describe(&mut world, nodes[0], levels::V0_1);
     assert!(matches!(back, Err(Refusal::AgentTooOld { .. })), "{back:?}");
+}
+
+#[test]
+fn only_a_state_from_before_the_previous_release_is_raised_without_its_lost_nodes() {
+    let forced = Command::ForceRaise { to: features::HIGHEST };
+    for level in [levels::V0_1, levels::V0_5, features::PREVIOUS] {
+        let mut world = World::with_features(3, 3, level);
+        let nodes: Vec<NodeId> = world.state.nodes.keys().copied().collect();
+        let due =
+            |world: &World, count| world.state.due_raise(Some(&nodes[..count].iter().copied().collect()));
+
+        describe(&mut world, nodes[0], features::HIGHEST).unwrap();
+        assert_eq!(due(&world, 1), None, "the older voters are a majority");
+        describe(&mut world, nodes[1], features::HIGHEST).unwrap();
+        assert_eq!(due(&world, 3), None, "an older agent responds");
+        assert_eq!(world.state.due_raise(None), None, "the leader does not know who responds");
+
+        let is_older = level < features::PREVIOUS;
+        assert_eq!(
+            (world.state.awaits_raise(), due(&world, 2)),
+            (is_older, is_older.then(|| forced.clone()))
+        );
+        assert_eq!(world.apply(forced.clone()).reply.is_ok(), is_older);
+        assert_eq!((world.state.awaits_raise(), world.state.is_upgrading()), (false, !is_older));
+        if is_older {
+            assert!(matches!(
+                describe(&mut world, nodes[2], features::PREVIOUS),
+                Err(Refusal::AgentTooOld { .. })
+            ));
+        }
+        describe(&mut world, nodes[2], features::HIGHEST).unwrap();
+    }
 }
 
 /// A command that an older version accepted is accepted again when its log is replayed.
 #[test]
 fn a_log_of_an_older_version_replays_unchanged() {
-    let mut world = World::with_features(3, 3, features::LEVEL_2_AGENT_NOTES);
+    let mut world = World::with_features(3, 3, levels::V0_1);
     world.put(spec("db", Mode::Exclusive)).reply.unwrap();
     world.schedule();
     let held = world.state.slots[&slot("db", 0)].placements[0].clone();
@@ -79,8 +112,8 @@ fn a_node_that_may_still_run_something_is_removed_only_when_its_host_is_off() {
 struct Released(World);
 
 impl Released {
-    fn new() -> Self {
-        Self(World::with_features(3, 3, features::LEVEL_4_TASK_OPTIONS))
+    fn new(level: u32) -> Self {
+        Self(World::with_features(3, 3, level))
     }
 
     fn raise(&mut self) {
@@ -117,8 +150,8 @@ impl Released {
     }
 
     /// Two instances run, and the first is restarted for a new spec.
-    fn half_updated() -> Self {
-        let mut log = Self::new();
+    fn half_updated(level: u32) -> Self {
+        let mut log = Self::new(level);
         log.put(web("/bin/one"));
         log.0.schedule();
         log.put(web("/bin/two"));
@@ -147,7 +180,7 @@ fn web(command: &str) -> ServiceSpec {
 
 #[test]
 fn new_command_fields_are_ignored_below_their_feature_level() {
-    let log = Released::half_updated();
+    let log = Released::half_updated(levels::V0_1);
     let new = log.current(0);
     let (node, session) = (new.node, log.session(new.node));
     let note = |gone, not_replicating| Command::NoteAgent { session, gone, not_replicating };
@@ -195,10 +228,7 @@ fn a_rollback_restarts_all_instances_below_the_feature_level() {
     ];
     for back in rollbacks {
         for is_raised in [false, true] {
-            let mut log = Released::half_updated();
-            if is_raised {
-                log.raise();
-            }
+            let mut log = Released::half_updated(if is_raised { levels::V0_1B } else { levels::V0_1 });
             log.0.must(back.clone());
             let web = &log.0.state.services[&name("web")];
             assert_eq!(web.rollout == log.0.state.revision, !is_raised, "{back:?}");
@@ -209,10 +239,7 @@ fn a_rollback_restarts_all_instances_below_the_feature_level() {
 #[test]
 fn the_oldest_version_is_evicted_first_below_the_feature_level() {
     for is_raised in [false, true] {
-        let mut log = Released::half_updated();
-        if is_raised {
-            log.raise();
-        }
+        let mut log = Released::half_updated(if is_raised { levels::V0_1B } else { levels::V0_1 });
         for priority in 1..9 {
             log.put(ServiceSpec { priority, ..web("/bin/two") });
         }
@@ -223,7 +250,7 @@ fn the_oldest_version_is_evicted_first_below_the_feature_level() {
 
 #[test]
 fn a_lost_instance_completes_no_removal_below_the_feature_level() {
-    let mut log = Released::new();
+    let mut log = Released::new(levels::V0_1);
     log.put(spec("db", Mode::Exclusive));
     log.0.schedule();
     log.0.must(Command::RemoveService { service: name("db") });
@@ -238,7 +265,7 @@ fn a_lost_instance_completes_no_removal_below_the_feature_level() {
 
 #[test]
 fn an_update_does_not_wait_for_probes_below_the_feature_level() {
-    let mut log = Released::new();
+    let mut log = Released::new(levels::V0_1);
     log.put(web("/bin/one"));
     log.0.schedule();
     let mut new = web("/bin/two");

@@ -19,6 +19,7 @@ use muster_core::state::pause::LeaseCommand;
 use muster_core::time::Timestamp;
 
 use super::world::{World, slot, spec};
+use crate::levels;
 
 const PDU: Option<&str> = Some("pdu");
 const SAN: Option<&str> = Some("san");
@@ -398,7 +399,7 @@ fn neither_the_removal_of_the_node_nor_that_of_the_service_releases_a_hold() {
     world.must(remove.clone());
 
     // Below the level, all versions must reach the same state.
-    older.features = muster_core::state::features::LEVEL_14_SAFE_OPERATIONS - 1;
+    older.features = levels::V0_2;
     world.state = older;
     world.must(remove);
     assert!(world.state.fencing.holds.is_empty());

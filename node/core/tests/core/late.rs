@@ -7,10 +7,10 @@ use muster_core::plan::{ActionKind, Plan};
 use muster_core::refusal::Refusal;
 use muster_core::scheduler;
 use muster_core::spec::{Mode, ServiceSpec};
-use muster_core::state::features;
 use muster_core::state::slot::{InstanceState, Placement};
 
 use super::world::{GUARD, World, name, slot, spec};
+use crate::levels;
 
 const REPLICATED: Mode = Mode::Replicated { count: 2 };
 
@@ -82,7 +82,7 @@ fn a_plan_with_only_stale_steps_is_refused() {
 /// An old log keeps its meaning.
 #[test]
 fn older_rules_refuse_a_late_plan_as_a_whole() {
-    for (level, is_taken) in [(features::LEVEL_5_HOST_PROBES, false), (features::LEVEL_6_DRIVERS, true)] {
+    for (level, is_taken) in [(levels::V0_1, false), (levels::V0_1B, true)] {
         let mut world = World::with_features(2, 1, level);
         world.put(spec("a", Mode::Exclusive)).reply.unwrap();
         let late = plan(&world);

@@ -14,6 +14,7 @@ use muster_core::state::session::{Contact, Suspension};
 use muster_core::time::{Timestamp, Timing};
 
 use super::world::{World, slot, spec};
+use crate::levels;
 
 fn pause(length_ms: u32) -> Command {
     Command::Lease(LeaseCommand::Pause { length_ms, reason: "test".to_owned() })
@@ -105,7 +106,7 @@ fn a_corrected_clock_does_not_prolong_a_pause() {
 fn leases_above_one_hour_and_older_agents_are_refused() {
     let code = |world: &mut World, command| world.apply(command).reply.unwrap_err().code().to_owned();
     assert_eq!(code(&mut World::new(1, 1), pause(MAX_LEASE_MS + 1)), "MU1072");
-    assert_eq!(code(&mut World::with_features(3, 3, 8), pause(1000)), "MU1035");
+    assert_eq!(code(&mut World::with_features(3, 3, levels::V0_1B), pause(1000)), "MU1035");
     assert!(Timing { lease_ttl_ms: MAX_LEASE_MS + 1, ..Timing::WAN }.feasible().is_err());
     assert!(!Timing::FAST.outlasts_election(Timing::LAN.raft_election_max_ms));
     assert!(Timing::PROFILES.iter().all(|(_, timing)| timing.outlasts_election(timing.raft_election_max_ms)));

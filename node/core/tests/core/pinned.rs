@@ -85,7 +85,6 @@ fn keys_that_would_move_an_instance_are_rejected() {
     ] {
         assert_eq!(validate::check(&spec).unwrap_err().path, key);
     }
-    assert!(World::with_features(1, 1, 13).put(pinned(1)).reply.is_err());
 }
 
 #[test]

@@ -18,10 +18,10 @@ mod together;
 #[path = "placement/waking.rs"]
 mod waking;
 
-use muster_core::state::features;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
+use crate::levels;
 use crate::world::World;
 use acts::{Act, acts, run};
 use scene::Scene;
@@ -66,11 +66,11 @@ fn placement_invariants_hold() {
     }
 }
 
-/// Before [`features::LEVEL_3_STRICT_APPLY`], `apply` accepted conflicting steps of two plans from the same state. The simulation
+/// Before feature level 7, `apply` accepted conflicting steps of two plans from the same state. The simulation
 /// must detect that.
 #[test]
 fn the_simulation_detects_violations_under_older_apply_rules() {
-    let begin = |nodes| Scene::new(World::with_features(nodes, 1, features::LEVEL_2_AGENT_NOTES));
+    let begin = |nodes| Scene::new(World::with_features(nodes, 1, levels::V0_1));
     let found = search(begin, Config { max_shrink_iters: 0, ..Config::default() });
     assert!(found.is_err(), "the simulation is blind");
 }

@@ -7,10 +7,10 @@ use muster_core::id::{BootId, NodeId};
 use muster_core::refusal::Refusal;
 use muster_core::scheduler;
 use muster_core::spec::{Enforcement, Mode, ServiceSpec};
-use muster_core::state::features;
 use muster_core::state::reboot::{LATE_RECOVERY, MAX_WAIT, REPAIR_WAIT, RebootStage, TURN_LIMIT};
 use proptest::prelude::*;
 
+use crate::levels;
 use crate::world::{World, slot, spec};
 
 const SHUTDOWN: DrainOptions =
@@ -238,7 +238,7 @@ fn an_instance_whose_replacement_is_starting_does_not_block_its_drain() {
 
 #[test]
 fn turns_need_their_feature_level() {
-    let mut world = World::with_features(3, 3, features::LEVEL_17_REPOSITORY);
+    let mut world = World::with_features(3, 3, levels::V0_4);
     let request = Command::ChangeNode { node: NodeId(1), change: NodeChange::DrainForReboot(SHUTDOWN) };
     let conditional =
         Command::IfUnchanged { since: world.state.revision, command: Box::new(request.clone()) };

@@ -10,7 +10,6 @@ use muster_core::scheduler;
 use muster_core::spec::{
     ContainerSpec, Driver, FileSpec, HostPath, Mode, OnUpdateFailure, ServiceSpec, validate,
 };
-use muster_core::state::features;
 use muster_core::state::image::ImageCommand;
 use muster_core::state::job::{JobCommand, RunOutcome, RunResult};
 use muster_core::state::restore::RestoreCommand;
@@ -266,9 +265,6 @@ fn the_job_belongs_to_its_service() {
     assert!(world.put(version("web", 1).release_job().unwrap()).reply.is_err());
     put(&mut world, vec![spec(JOB, Mode::Exclusive)]);
     assert!(world.put(version("web", 1)).reply.is_err());
-    assert!(
-        World::with_features(1, 1, features::LEVEL_18_RELEASES - 1).put(version("web", 1)).reply.is_err()
-    );
 }
 
 #[test]
@@ -368,7 +364,6 @@ fn the_command_has_a_time_limit_of_an_hour_unless_the_file_sets_one() {
 
     let mut web = version("web", 2);
     web.update.release_timeout = Some(Duration::from_secs(5));
-    assert_eq!(web.features(), features::LEVEL_19_SAFE_RELEASES);
     put(&mut world, vec![web.clone()]);
     assert_eq!(timeout(&world), 5);
 

@@ -196,8 +196,9 @@ fn a_scope_needs_a_service_a_limit_for_scaling_and_agents_that_know_it() {
     let mut old = World::with_features(1, 1, 13);
     old.put(web("1", |_| ())).reply.unwrap();
     let conditional = Command::IfUnchanged { since: old.next(), command: Box::new(roll_back(None)) };
-    assert_eq!(conditional.required_level(), Some(14));
-    for command in [token(&["web"], ScopeAction::Restart, 0), set(&format!("{REPOSITORY}:2"), false)] {
+    for command in
+        [conditional, token(&["web"], ScopeAction::Restart, 0), set(&format!("{REPOSITORY}:2"), false)]
+    {
         assert!(refusal(&mut old, command).contains("14 is needed"));
     }
 }

@@ -13,6 +13,7 @@ use muster_core::state::slot::{InstanceState, Placement};
 
 use super::late::current;
 use super::world::{World, name, slot, spec};
+use crate::levels;
 
 fn task(text: &str) -> TaskName {
     TaskName::new(text).unwrap()
@@ -168,7 +169,7 @@ fn the_whole_instance_restarts_for_shared_settings_for_an_operator_and_below_the
     draining.named_ports[1].drain = Some(std::time::Duration::from_secs(5));
 
     for (level, commands) in [
-        (features::LEVEL_19_TASK_UPDATES - 1, vec![put(project([1, 2, 1]))]),
+        (levels::V0_5, vec![put(project([1, 2, 1]))]),
         (features::HIGHEST, vec![put(project([2, 1, 1]))]),
         (features::HIGHEST, vec![put(with_alias)]),
         (features::HIGHEST, vec![put(draining)]),

@@ -7,12 +7,12 @@ use muster_core::problem::HostReport;
 use muster_core::spec::port::AutomaticPort;
 use muster_core::spec::route::{CertificateSource, Host, RoutePath, RouteSpec};
 use muster_core::spec::{Mode, OnUpdateFailure, PortSpec, ServiceSpec};
-use muster_core::state::features;
 use muster_core::state::service::Service;
 use muster_core::state::slot::Placement;
 use muster_core::state::trial::{EVIDENCE_LIMIT, TrialReport, TrialResult};
 
 use super::world::{World, name, spec};
+use crate::levels;
 
 /// With an automatic port, an update starts an extra instance. With a fixed one, it starts a replacement on another node.
 const PORTS: [Option<u16>; 2] = [None, Some(8080)];
@@ -186,6 +186,6 @@ fn a_drain_during_a_trial_or_a_pause_leaves_an_instance_of_the_working_version()
 
 #[test]
 fn reports_have_no_effect_while_an_older_agent_runs() {
-    let world = World::with_features(3, 1, features::LEVEL_19_PROVEN_UPDATES - 1);
+    let world = World::with_features(3, 1, levels::V0_5);
     assert!(!has_old_instance(&unproven(world, None, OnUpdateFailure::Pause)));
 }

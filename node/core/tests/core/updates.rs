@@ -10,12 +10,12 @@ use muster_core::plan::ActionKind;
 use muster_core::scheduler;
 use muster_core::spec::{HostPath, Mode, ServiceSpec};
 use muster_core::state::apply::Outcome;
-use muster_core::state::features;
 use muster_core::state::service::Service;
 use muster_core::state::slot::{InstanceState, Placement};
 
 use super::late::current;
 use super::world::{World, name, slot, spec};
+use crate::levels;
 
 fn version(number: u32) -> ServiceSpec {
     let mut web = spec("web", Mode::Replicated { count: 2 });
@@ -75,9 +75,7 @@ fn decide(world: &mut World, decision: RolloutDecision) -> bool {
 
 #[test]
 fn a_waiting_canary_holds_back_new_instances_from_its_feature_level_on() {
-    for (level, is_held_back) in
-        [(features::LEVEL_8_SAFE_ROLLOUTS - 1, false), (features::LEVEL_8_SAFE_ROLLOUTS, true)]
-    {
+    for (level, is_held_back) in [(levels::V0_1B, false), (levels::RECOVERED, true)] {
         let mut world = world_after([]);
         world.state.features = level;
         let mut new = version(2);

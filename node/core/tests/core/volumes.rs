@@ -21,7 +21,6 @@ use muster_core::id::{ClusterId, Generation, NodeId};
 use muster_core::plan::ActionKind;
 use muster_core::spec::WhenAlone;
 use muster_core::state::apply::RecoveryInputs;
-use muster_core::state::features;
 use muster_core::volume::report::{CopyReport, Disk, Pool};
 use muster_core::volume::{HostCommand, OperatorCommand};
 
@@ -29,6 +28,7 @@ use self::scene::{
     A, B, C, GIB, alone, assert_refused, connected, created, data, degraded, git, in_sync, pool, running,
     running_with,
 };
+use crate::levels;
 use crate::restore::{finishes, follow, inputs, recover};
 use crate::world::{World, name, slot};
 
@@ -261,7 +261,7 @@ fn a_rehearsal_starts_with_new_volumes() {
 
 #[test]
 fn volumes_need_their_feature_level() {
-    let mut world = World::with_features(3, 3, features::LEVEL_14_VOLUMES - 1);
+    let mut world = World::with_features(3, 3, levels::V0_2);
     assert!(world.put(git(GIB)).reply.is_err());
     assert!(world.report_pool(A, pool()).reply.is_err());
     assert!(!world.state.volumes.is_used());

@@ -9,7 +9,6 @@ const ADDRESS: &str =
 fn a_vip_is_read_and_printed() {
     for (address, interface) in [("10.0.0.50", ""), ("fd00::50", "interface = 'eth0'\n")] {
         let specs = read(&(ADDRESS.replace("10.0.0.50", address) + interface)).unwrap();
-        assert_eq!(specs[0].features(), features::LEVEL_6_DRIVERS);
         let printed = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
         assert!(printed.contains(&format!("[service.task.vip]\naddress = \"{address}\"\n")), "{printed}");
         assert_eq!(read(&printed), Ok(specs));
@@ -19,10 +18,8 @@ fn a_vip_is_read_and_printed() {
 #[test]
 fn the_network_keys_of_a_vip_are_printed_and_need_their_feature_level() {
     for keys in ["interface = 'eth1'\nprefix_length = 24", "gateway = '10.0.0.1'", "conflict_check = false"] {
-        // A task key of a lower level must not hide the driver's.
         let file = ADDRESS.replace("name = 't'", "name = 't'\non_failure = 'move'") + keys;
         let specs = read(&file).unwrap();
-        assert_eq!(specs[0].features(), features::LEVEL_8_VIP_CHECKS, "{keys}");
         assert_eq!(specs[0].needs().count(), 0, "rules of older levels depend on the needs");
         let printed = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
         assert!(printed.contains(&keys.replace('\'', "\"")), "{printed}");
@@ -88,7 +85,6 @@ fn units_and_agents_are_read_and_printed() {
         ("ocf]\nagent = 'ocf::shop:web'", "agent = \"shop:web\"", "has no /usr/lib/ocf/resource.d/shop/web"),
     ] {
         let specs = read(&with_table(table)).unwrap();
-        assert_eq!(specs[0].features(), features::LEVEL_6_DRIVERS);
         assert_eq!(specs[0].needs().next().map(|need| need.to_string()).as_deref(), Some(needs));
         let text = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
         assert!(text.contains(printed), "{text}");
@@ -175,7 +171,6 @@ exec = ["redis-cli", "ping"]
 #[test]
 fn a_container_is_read_and_printed() {
     let specs = read(CONTAINER).unwrap();
-    assert_eq!(specs[0].features(), features::LEVEL_6_DRIVERS);
     assert_eq!(specs[0].secrets().count(), 1);
     assert_eq!(toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap().trim(), CONTAINER.trim());
     let explicit = format!("{CONTAINER}interval = \"5s\"\ntimeout = \"5s\"\n");
@@ -190,10 +185,7 @@ fn secret_variables_logins_and_service_ports_need_level_15() {
         ("127.0.0.1:", "service:", 1),
     ] {
         let specs = read(&CONTAINER.replacen(from, to, 1)).unwrap();
-        assert_eq!(
-            (specs[0].features(), specs[0].secrets().count()),
-            (features::LEVEL_15_CONTAINER_KEYS, secrets)
-        );
+        assert_eq!(specs[0].secrets().count(), secrets);
         assert_eq!(read(&toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap()), Ok(specs));
     }
 }
@@ -258,7 +250,6 @@ fn container_options_are_read_printed_and_checked() {
     let printed = toml::to_string(&specs.iter().collect::<muster_core::spec::file::ServiceFile>()).unwrap();
     assert!(printed.contains("\"NET_ADMIN\"") && printed.contains("\"0:unlimited\""), "{printed}");
     assert_eq!(read(&printed).unwrap(), specs);
-    assert_eq!(specs[0].features(), muster_core::state::features::LEVEL_12_CONTAINER_OPTIONS);
     assert!(
         specs[0].needs().any(|need| need.path() == "/dev/a"),
         "a host without the device is not eligible"
@@ -299,7 +290,6 @@ fn a_sandbox_is_read_printed_and_checked() {
             toml::to_string(&specs.iter().collect::<muster_core::spec::file::ServiceFile>()).unwrap();
         assert!(printed.contains(expected), "{printed}");
         assert_eq!(read(&printed).unwrap(), specs);
-        assert_eq!(specs[0].features(), muster_core::state::features::LEVEL_13_SANDBOX);
     }
     assert_eq!(
         read(&file("private_tmp = false")).unwrap()[0].tasks[0].driver.as_exec().unwrap().sandbox,

@@ -3,7 +3,6 @@
 use muster_core::spec::file::{Named, ServiceFile};
 use muster_core::spec::job::{JobSpec, Missed, OnLost, Overlap};
 use muster_core::spec::{Restart, ServiceSpec};
-use muster_core::state::features;
 use proptest::prelude::*;
 use proptest::sample::select;
 
@@ -28,7 +27,7 @@ fn printed(specs: &[ServiceSpec]) -> String {
 #[test]
 fn a_job_runs_each_task_once_and_at_most_once_by_default() {
     let specs = read(&job("", "")).unwrap();
-    assert_eq!((&specs[0].job, specs[0].features()), (&Some(JobSpec::default()), features::LEVEL_13_JOBS));
+    assert_eq!(specs[0].job, Some(JobSpec::default()));
     assert!(specs[0].tasks.iter().all(|task| task.restart == Restart::Once));
     assert!(!printed(&specs).contains("once"));
     let retried = read(&job("on_lost = \"retry\"", "")).unwrap();
@@ -39,7 +38,6 @@ fn a_job_runs_each_task_once_and_at_most_once_by_default() {
 fn an_empty_list_of_dependencies_differs_from_none() {
     let specs = read(&file("", "after = []")).unwrap();
     assert_eq!((&specs[0].tasks[0].after, &specs[0].tasks[1].after), (&None, &Some([].into())));
-    assert_eq!(specs[0].features(), features::LEVEL_13_CONTAINER_GROUPS);
     assert_eq!(read(&printed(&specs)).unwrap(), specs);
 }
 

@@ -51,7 +51,6 @@ resync_after_restart = true
 fn promotable_services_are_read_and_printed() {
     for file in [POSTGRES, ROLE] {
         let specs = read(file).unwrap();
-        assert_eq!(specs[0].features(), features::LEVEL_10_PROMOTABLE);
         assert!(matches!(specs[0].mode, Mode::Promotable(replication) if replication.count == 3));
         assert_eq!(read(&toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap()), Ok(specs));
     }
@@ -61,9 +60,8 @@ fn promotable_services_are_read_and_printed() {
 }
 
 #[test]
-fn the_probe_command_is_printed_and_needs_a_feature_level() {
+fn the_probe_command_is_printed() {
     let specs = read(&format!("{ROLE}probe = ['/opt/role', 'probe']")).unwrap();
-    assert_eq!(specs[0].features(), features::LEVEL_15_ROLE_PROBE);
     assert_eq!(read(&toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap()), Ok(specs));
 }
 
@@ -75,7 +73,6 @@ fn an_alternate_role_needs_its_own_secret_and_name_and_a_line_of_hba() {
         POSTGRES.replace("adopt =", &format!("databases.{name} = {entry}\n{more}\nadopt ="))
     };
     let specs = read(&file("shop", "b", "")).unwrap();
-    assert_eq!(specs[0].features(), features::LEVEL_18_DATABASE_WATCH);
     assert!(!specs[0].needs_rollout(&read(&file("shop", "c", "")).unwrap()[0]));
     assert_eq!(read(&toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap()), Ok(specs));
     for (text, expected) in [
@@ -114,7 +111,7 @@ fn read_only_standbys_name_distinct_nodes_and_restart_nothing() {
     let with =
         |file: &str, list| read(&file.replace("mode =", &format!("read_only_standby = [{list}]\nmode =")));
     let specs = with(POSTGRES, r#"{ node = "db4" }, { node = "db5", delay = "1h" }"#).unwrap();
-    assert_eq!((specs[0].features(), specs[0].member_count()), (features::LEVEL_14_READ_ONLY_STANDBYS, 5));
+    assert_eq!(specs[0].member_count(), 5);
     assert!(!read(POSTGRES).unwrap()[0].needs_rollout(&specs[0]));
     let warnings = muster_core::spec::lint::warnings(&specs[0]);
     assert!(warnings.iter().any(|text| text.contains("db5 needs the WAL of the last 1h")), "{warnings:?}");
@@ -141,9 +138,7 @@ fn an_rpo_for_the_archive_alone_needs_a_later_feature_level() {
         read(&POSTGRES.replace("mode =", &keys))
     };
     let specs = with("5s", "0s").unwrap();
-    assert_eq!(specs[0].features(), features::LEVEL_15_REGIONS);
     assert_eq!(read(&toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap()), Ok(specs));
-    assert_eq!(with("5s", "1h").unwrap()[0].features(), features::LEVEL_17_REPOSITORY);
     let error = with("500ms", "0s").unwrap_err().to_string();
     assert!(error.contains("rpo: is too short"), "{error}");
 }
@@ -179,7 +174,6 @@ fn the_backup_key_round_trips_and_has_limits() {
         |value| read(&without_archive.join("\n").replace("mode =", &format!("backup = {value}\nmode =")));
     for value in ["false", "{ schedule = '0 */6 * * *', keep = '30d' }"] {
         let specs = with(value).unwrap();
-        assert_eq!(specs[0].features(), features::LEVEL_17_REPOSITORY);
         assert_eq!(read(&toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap()), Ok(specs));
     }
     assert_eq!(with("true").unwrap()[0].backup, Default::default());

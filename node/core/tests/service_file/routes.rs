@@ -2,7 +2,6 @@
 
 use muster_core::spec::file::ServiceFile;
 use muster_core::spec::route::{Host, RoutePath, Users};
-use muster_core::state::features;
 use muster_core::state::ingress::IngressSettings;
 use muster_core::state::ingress::settings::KEYS;
 use proptest::prelude::*;
@@ -68,9 +67,8 @@ fn with_keys(keys: &str) -> String {
 }
 
 #[test]
-fn each_rule_is_printed_and_needs_level_15_but_no_restart() {
+fn each_rule_is_printed_and_needs_no_restart() {
     let plain = read(WEB).unwrap();
-    assert_eq!(plain[0].features(), features::LEVEL_14_INGRESS);
     for keys in [
         "redirect = { '*.Example.com' = 'shop.example.com', '/api' = '/api/', '/api/a' = 'https://b/?c' }",
         "headers = { X-Frame-Options = ' DENY ', Server = '' }",
@@ -84,7 +82,6 @@ fn each_rule_is_printed_and_needs_level_15_but_no_restart() {
         let specs = read(&with_keys(keys)).unwrap();
         let printed = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
         assert_eq!(read(&printed).unwrap(), specs);
-        assert_eq!(specs[0].features(), features::LEVEL_15_ROUTE_RULES, "{keys}");
         assert!(!plain[0].needs_rollout(&specs[0]));
     }
 }
@@ -98,7 +95,6 @@ fn the_options_of_redirects_and_passwords_are_printed_and_need_level_18() {
         let specs = read(&with_keys(keys)).unwrap();
         let printed = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
         assert_eq!(read(&printed).unwrap(), specs);
-        assert_eq!(specs[0].features(), features::LEVEL_18_ROUTE_OPTIONS, "{keys}");
     }
 }
 
@@ -107,7 +103,6 @@ fn http2_is_printed_and_needs_level_19() {
     let specs = read(&with_keys("http2 = true")).unwrap();
     let printed = toml::to_string(&specs.iter().collect::<ServiceFile>()).unwrap();
     assert_eq!(read(&printed).unwrap(), specs);
-    assert_eq!(specs[0].features(), features::LEVEL_19_HTTP2_ROUTES);
 }
 
 #[test]

@@ -7,7 +7,6 @@ use muster_core::spec::ServiceSpec;
 use muster_core::spec::file::ServiceFile;
 use muster_core::spec::mount::with_holders;
 use muster_core::spec::suspension::{DEFAULT_SUSPEND_FOR, MAX_SUSPEND_FOR};
-use muster_core::state::features;
 
 const EXEC: &str = "exec = { command = ['/bin/a'] }";
 const VOLUME: &str = "volume = [{ name = 'data', size = '1GiB' }]";
@@ -54,17 +53,17 @@ fn a_replicated_volume_is_suspended_with_its_holder() {
 }
 
 #[test]
-fn an_unset_key_is_not_printed_and_needs_no_feature_level() {
+fn an_unset_key_is_not_printed() {
     let spec = service("", EXEC).unwrap();
-    assert_eq!((spec.suspend_for, spec.features()), (None, features::LOWEST));
+    assert_eq!(spec.suspend_for, None);
     assert!(!printed(&spec).contains("suspend_for"));
 }
 
 #[test]
-fn a_set_key_is_printed_and_needs_its_feature_level() {
+fn a_set_key_is_printed() {
     for (text, limit) in [("0s", Duration::ZERO), ("60s", DEFAULT_SUSPEND_FOR), ("1h", MAX_SUSPEND_FOR)] {
         let spec = service(&format!("suspend_for = '{text}'"), EXEC).unwrap();
-        assert_eq!((spec.suspension_limit(), spec.features()), (limit, features::LEVEL_15_SUSPENSION));
+        assert_eq!(spec.suspension_limit(), limit);
         assert_eq!(parse(&printed(&spec)), Ok(spec));
     }
     let refusal = service("suspend_for = '61m'", EXEC).unwrap_err();

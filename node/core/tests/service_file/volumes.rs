@@ -6,7 +6,6 @@ use muster_core::spec::file::{Named, ServiceFile};
 use muster_core::spec::mount::Device;
 use muster_core::spec::volume::{DEFAULT_REPLACE_AFTER, FileSystem, MAX_VOLUME_BYTES, MAX_VOLUMES};
 use muster_core::spec::{Enforcement, ServiceSpec, WhenAlone};
-use muster_core::state::features;
 use proptest::prelude::*;
 use proptest::sample::select;
 
@@ -37,7 +36,6 @@ fn a_volume_needs_only_a_name_and_a_size() {
     );
     assert_eq!(spec.tasks[0].mounts[0].device, Device::Volume(volume.name.clone()));
     assert_eq!((spec.replace_after, spec.enforcement), (DEFAULT_REPLACE_AFTER, Enforcement::Kernel));
-    assert_eq!(spec.features(), features::LEVEL_14_VOLUMES);
     let text = printed(&specs);
     assert!(
         ["type", "when_alone", "replace_after", "device"].iter().all(|key| !text.contains(key)),
@@ -57,7 +55,6 @@ fn the_replace_after_of_other_services_is_printed_for_one_with_volumes() {
 fn a_job_mounts_a_snapshot() {
     let specs = read(&file("mode = \"job\"", SNAPSHOT)).unwrap();
     assert_eq!(specs[0].snapshots().map(ToString::to_string).collect::<Vec<_>>(), ["db/data"]);
-    assert_eq!(specs[0].features(), features::LEVEL_14_VOLUMES);
     assert_eq!(read(&printed(&specs)).unwrap(), specs);
 }
 

@@ -48,7 +48,7 @@ impl<'a> Reader<'a> {
         Ok(ListVersion { membership: MembershipId(self.u64()?), addresses: Revision(self.u64()?) })
     }
 
-    /// Reads a heartbeat's lease report. Older guards send zero padding in its place.
+    /// Reads a heartbeat's lease report.
     pub(super) fn lease_report(&mut self) -> Result<Option<LeaseReport>, DatagramError> {
         if self.0.is_empty() || !self.flag()? {
             return Ok(None);

@@ -29,11 +29,6 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    /// Whether a guard that lost the record could run a task twice, or without its time limit.
-    pub(crate) fn must_be_kept(&self) -> bool {
-        self.verdict.is_none() || !self.started.is_empty()
-    }
-
     /// Whether the task belongs to this attempt. The helpers that write the tasks' files share the slot, but are not exclusive.
     fn has(&self, order: &StartTask) -> bool {
         order.binding == Binding::Exclusive && order.generation == self.generation && order.slot == self.slot

@@ -2,7 +2,6 @@
 
 use super::Guard;
 use super::spec::check_signal;
-use super::tasks::Task;
 use crate::link::ToInit;
 use crate::protocol::{Call, Refusal, TaskCall};
 
@@ -24,11 +23,6 @@ impl Guard {
         if task.suspended.is_some() {
             return Err(Refusal::NoValidLease);
         }
-        may_be_called(task)?;
         task.send(&message).map_err(|_| Refusal::NoSuchTask)
     }
-}
-
-fn may_be_called(task: &Task) -> Result<(), Refusal> {
-    if task.takes_calls { Ok(()) } else { Err(Refusal::TaskTooOld) }
 }

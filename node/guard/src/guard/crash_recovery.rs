@@ -43,8 +43,7 @@ pub(crate) struct Note {
     /// The tasks that may have left kernel state and need a clean-up.
     #[serde(default)]
     pub(crate) unclean: Vec<Unclean>,
-    /// Replaces `fenced` while `unclean` is not empty. An older guard, which would skip the clean-up, ignores this field and so
-    /// does not send the messages.
+    /// Replaces `fenced` while `unclean` is not empty.
     #[serde(default)]
     pub(crate) fenced_once_clean: Vec<SealedFenced>,
     /// The watchdog whose timer may be running.

@@ -1,7 +1,7 @@
 //! Demotes a shim or an init that occupies a CPU at real-time priority (`docs/decisions/0047`).
 //!
-//! Such a helper is busy-waiting in the kernel for a thread of lower priority, and SIGKILL does not stop it. The inits of Muster
-//! 0.5.0 and older do so when they reap. The guard has the same priority under `SCHED_RR`, so it still runs after each time slice.
+//! Such a helper is busy-waiting in the kernel for a thread of lower priority, and SIGKILL does not stop it.
+//! The guard has the same priority under `SCHED_RR`, so it still runs after each time slice.
 //! It gives the helper ordinary priority for a moment, which lets the other thread finish. The shims do the same for the guard.
 
 use std::collections::BTreeMap;
@@ -58,19 +58,12 @@ struct Helper<'a> {
 }
 
 impl Helper<'_> {
-    fn busy_max(&self) -> Duration {
-        match self.task {
-            Some(task) if !task.has_reaper => cpu_meter::BUSY,
-            _ => BUSY_MAX,
-        }
-    }
-
     fn describe(&self) -> DemotedProcess {
         match self.task {
             Some(task) => DemotedProcess::Init {
                 slot: task.order.slot.clone(),
                 task: task.order.task.clone(),
-                is_outdated: !task.has_reaper,
+                is_outdated: false,
             },
             None => DemotedProcess::Shim,
         }
@@ -158,7 +151,7 @@ impl Guard {
             let mut meter = previous_meters.remove(&helper.pid).unwrap_or_default();
             let busy_for = meter.sample(helper.pid);
             demotions.meters.insert(helper.pid, meter);
-            if busy_for < helper.busy_max() || !priority::is_realtime(helper.pid) {
+            if busy_for < BUSY_MAX || !priority::is_realtime(helper.pid) {
                 continue;
             }
 

@@ -1,6 +1,7 @@
 //! In-place upgrade: the guard replaces its binary with `execve`. Its PID, children and sockets, and the shims' timers, are
 //! preserved. Its state is passed to the new binary as JSON in a memfd.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::ffi::CString;
 use std::fs::File;
@@ -18,28 +19,22 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::Guard;
-use super::attempts::Attempt;
 use super::packet_filter::PacketFilter;
 use super::resets::Resets;
-use super::tasks::{Asked, Task};
+use super::tasks::Asked;
 use super::watch::Watch;
 use crate::clock;
 use crate::kernel::{self, Fork};
 use crate::notify::WatchdogPing;
-use crate::priority;
-use crate::process::Process;
 use crate::protocol::{Refusal, Reply};
 use crate::reaping;
 use crate::report::report;
 
-/// The versions (*forms*) of the handover state that this binary supports. A binary that does not support the current form fails
-/// `--check-handover`, and the upgrade is refused.
-///
-/// - Form 2: inits read timer pages. A form 1 guard would not update them, so the inits would kill under a valid lease.
-/// - Form 3: tasks have clean-up commands, which a form 2 guard would not run.
-/// - Form 4: the session has an epoch (R15), whose limit a form 3 guard would not enforce, or a watchdog is armed (R22).
-/// - Form 5: there is a record of a job's attempt, without which its tasks could run twice (R23).
-const FORMS: std::ops::RangeInclusive<u32> = 1..=5;
+/// The version (*form*) of the handover state. A binary that does not support it fails `--check-handover`, and the upgrade is
+/// refused.
+const FORM: u32 = 5;
+/// The previous release names the lowest form that holds its state. All have the same encoding.
+const FORMS: std::ops::RangeInclusive<u32> = 1..=FORM;
 /// The timeout for the new binary's `--check-handover`, in nanoseconds.
 const TRY_NS: u64 = 10_000_000_000;
 /// The descriptor in which `--check-handover` receives the state.
@@ -54,9 +49,6 @@ pub(crate) struct Reload {
     asked: Option<Asked>,
     pid: i32,
     pub(crate) give_up_at_ns: u64,
-    /// The form of the state that is being checked.
-    #[serde(default)]
-    form: u32,
     /// A pipe that receives a byte if the check succeeds. The guard does not reap, so it gets no exit status.
     #[serde(skip)]
     verdict: Option<OwnedFd>,
@@ -93,6 +85,10 @@ pub(crate) enum HandoverError {
     Content(#[source] serde_json::Error),
     #[error("the state has format {0}, but this binary supports formats {first} to {last}", first = FORMS.start(), last = FORMS.end())]
     Form(u32),
+    #[error(
+        "Muster 0.5.0 or older has started {0}; run 'musterctl service restart' for each, or wait for the end of a job, and reload the guard again"
+    )]
+    OldTasks(String),
 }
 
 /// Parses the handover state of another binary, and takes ownership of the descriptors whose numbers it contains.
@@ -110,6 +106,19 @@ pub(crate) fn restore(state: OwnedFd) -> Result<Guard, HandoverError> {
 }
 
 impl Guard {
+    /// Refuses the tasks of services that are older than the previous release. Their inits can stall a CPU, and the agent may no
+    /// longer understand their runners.
+    pub(crate) fn check_tasks_are_recent(&self) -> Result<(), HandoverError> {
+        let mut old = BTreeSet::new();
+        for task in self.tasks.all.iter().filter(|task| task.is_running() && !task.has_reaper) {
+            // Muster's own processes have this index, and no command restarts them.
+            if task.order.slot.index != u64::MAX {
+                old.insert(task.order.slot.to_string());
+            }
+        }
+        if old.is_empty() { Ok(()) } else { Err(HandoverError::OldTasks(Vec::from_iter(old).join(", "))) }
+    }
+
     /// Runs the new binary with `--check-handover` in a child process. [`Self::check_trial`] upgrades the guard if that succeeds.
     pub(super) fn begin_reload(&mut self, exe: PathBuf, asked: Option<Asked>) -> Result<(), Refusal> {
         if self.stopping.is_some() {
@@ -135,14 +144,8 @@ impl Guard {
             }
             Fork::Parent(pid) => {
                 let give_up_at_ns = clock::now().boottime_ns + TRY_NS;
-                self.reload = Some(Reload {
-                    exe,
-                    asked,
-                    pid: pid.as_raw(),
-                    give_up_at_ns,
-                    form: self.form(),
-                    verdict: Some(verdict),
-                });
+                self.reload =
+                    Some(Reload { exe, asked, pid: pid.as_raw(), give_up_at_ns, verdict: Some(verdict) });
                 Ok(())
             }
         }
@@ -191,14 +194,6 @@ impl Guard {
         if self.suspension.is_some() {
             return self.no_upgrade(reload, SUSPENDED);
         }
-        if self.form() > reload.form {
-            // The state now needs a newer form, so check again. A binary that failed to read it after the exec would exit and kill
-            // all tasks.
-            if let Err(refusal) = self.begin_reload(reload.exe, reload.asked) {
-                self.answer(reload.asked, Err(refusal));
-            }
-            return;
-        }
 
         self.upgrade(reload);
     }
@@ -234,7 +229,7 @@ impl Guard {
         self.packet_filter = None;
         self.resets = Resets::default();
         self.end_all_demotions();
-        // An older binary learns of a shim's exit only by reaping it.
+        // A shim that exits during the exec must remain for the new binary to find.
         reaping::keep_zombies();
         self.check_shims();
 
@@ -258,27 +253,9 @@ impl Guard {
         Ok(nix::unistd::execv(&arguments[0], &arguments)?)
     }
 
-    /// The oldest form that holds the whole state, so that an older binary can take over as long as it is able to.
-    fn form(&self) -> u32 {
-        let has_epoch = self.session.as_ref().is_some_and(|session| session.lease.epoch().is_some());
-        let has_clean_up = |task: &Task| task.is_alive() && task.order.spec.clean_up.is_some();
-
-        if self.tasks.attempts.iter().any(Attempt::must_be_kept) {
-            5
-        } else if has_epoch || self.watchdog.config().is_some() || self.shims.await_epoch() {
-            4
-        } else if self.tasks.all.iter().any(has_clean_up) {
-            3
-        } else if self.shims.have_timer_pages() {
-            2
-        } else {
-            1
-        }
-    }
-
     fn save(&self) -> std::io::Result<OwnedFd> {
         let mut file = File::from(memfd_create(c"guard", MFdFlags::MFD_CLOEXEC)?);
-        let json = serde_json::to_vec(&Saved { form: self.form(), guard: self })?;
+        let json = serde_json::to_vec(&Saved { form: FORM, guard: self })?;
         file.write_all(&json)?;
         file.rewind()?;
         Ok(file.into())
@@ -288,19 +265,6 @@ impl Guard {
     pub(crate) fn resumed(&mut self) {
         // The previous binary cleared close-on-exec to pass its descriptors on.
         kernel::close_from(3, true);
-
-        // An older binary may have failed to read a shim's identity.
-        for shim in self.shims.all.iter_mut().filter(|shim| !shim.dead && shim.process.is_none()) {
-            shim.process = Process::of_child(shim.pid()).ok();
-        }
-
-        // An older binary may have started the helpers with another priority.
-        for shim in self.shims.all.iter().filter(|shim| !shim.dead).filter_map(|shim| shim.process) {
-            priority::raise_helper(shim.pid());
-        }
-        for task in &self.tasks.all {
-            task.set_priority_of_init();
-        }
 
         report!("continuing as version {}", crate::version::get());
         crate::notify::ready();
@@ -355,32 +319,31 @@ fn keep_all_open() -> std::io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::shims::ShimKind;
-    use super::super::{shims, tasks, tests};
+    use super::super::tasks::Task;
+    use super::super::{tasks, tests};
     use super::*;
-    use crate::protocol::{CleanUp, ExitHow, TaskState};
+    use crate::protocol::{ExitHow, TaskState};
 
-    fn form_of(guard: &Guard) -> u32 {
-        let saved = File::from(guard.save().unwrap());
-        serde_json::from_reader::<_, Form>(saved).unwrap().form
-    }
-
-    /// This lets an older binary take over whenever it can.
     #[test]
-    fn handover_uses_the_oldest_sufficient_format() {
+    fn only_a_running_task_of_a_service_without_a_reaper_prevents_the_handover() {
         let (_directory, mut guard) = tests::guard();
-        assert_eq!(form_of(&guard), 1);
-        guard.tasks.all.push(tasks::tests::task("db", 1));
-        assert_eq!(form_of(&guard), 1);
-        guard.shims.all.push(shims::tests::shim(ShimKind::Leased, 0));
-        assert_eq!(form_of(&guard), 2, "inits look at a page");
-        guard.tasks.all[0].order.spec.clean_up = Some(CleanUp::default());
-        assert_eq!(form_of(&guard), 3, "a task has to be cleaned up after");
-        guard.tasks.all[0].state = TaskState::Exited { how: ExitHow::Code(0), at_boottime_ns: 1 };
-        assert_eq!(form_of(&guard), 2);
-        let config = crate::protocol::WatchdogConfig { device: "/nonexistent".into(), timeout_s: 1 };
-        guard.watchdog = super::super::Watchdog::inherited(Some(config));
-        assert_eq!(form_of(&guard), 4, "a watchdog has to be fed");
+        let running = |name, has_reaper| Task {
+            state: TaskState::Running { pid: 7 },
+            has_reaper,
+            ..tasks::tests::task(name, 1)
+        };
+        let mut ingress = running("muster-ingress", false);
+        ingress.order.slot.index = u64::MAX;
+        let exited = Task {
+            state: TaskState::Exited { how: ExitHow::Code(0), at_boottime_ns: 1 },
+            ..running("job", false)
+        };
+        guard.tasks.all.extend([running("web", true), ingress, exited]);
+        guard.check_tasks_are_recent().unwrap();
+
+        guard.tasks.all.push(running("db", false));
+        let refusal = guard.check_tasks_are_recent().unwrap_err().to_string();
+        assert!(refusal.contains("has started db/0; run 'musterctl service restart'"), "{refusal}");
     }
 
     #[test]
@@ -389,7 +352,7 @@ mod tests {
         let pid = crate::fixture::idle(0);
         let exe = PathBuf::from("/bin/false");
         guard.reload =
-            Some(Reload { exe, asked: None, pid: pid.as_raw(), give_up_at_ns: 1000, form: 1, verdict: None });
+            Some(Reload { exe, asked: None, pid: pid.as_raw(), give_up_at_ns: 1000, verdict: None });
         guard.advance_reload(HostInstant::both(999));
         assert!(guard.reload.is_some());
         guard.advance_reload(HostInstant::both(1000));

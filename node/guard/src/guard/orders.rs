@@ -289,10 +289,6 @@ impl Guard {
     fn set_quorum_loss_policy(&mut self, slot: &SlotId, stop: bool) {
         for task in self.tasks.all.iter_mut().filter(|task| task.order.slot == *slot) {
             task.order.stop_on_quorum_loss = stop;
-            // An init without a reaper has real-time priority only if a kill depends on it.
-            if !task.has_reaper {
-                task.set_priority_of_init();
-            }
         }
     }
 

@@ -25,7 +25,8 @@ pub(crate) struct Session {
     key: SessionKey,
     /// The phase that was last reported to clients.
     pub(crate) told: LeasePhase,
-    /// The heartbeat period in effect. Older guards require the field.
+    /// The heartbeat period in effect. A guard of 0.6.0 requires the field.
+    #[serde(default)]
     pub(crate) heartbeat_ms: u32,
     /// The controller has requested a graceful stop of the bound tasks.
     pub(crate) release: bool,

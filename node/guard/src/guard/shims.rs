@@ -58,20 +58,20 @@ pub(crate) struct Shim {
     pub(crate) number: u64,
     pub(crate) kind: ShimKind,
     pid: i32,
-    /// Its identity in the crash recovery file. `None` only if an older guard failed to read it.
+    /// Its identity in the crash recovery file.
     pub(crate) process: Option<Process>,
     pub(crate) wire: Handle,
     /// The shim has exited or was retired. Its inits may still be exiting.
     pub(crate) dead: bool,
     /// The client and request to answer when the shim confirms its timer.
     pub(crate) confirm_to: Option<(u64, u64)>,
-    /// Publishes the timer's value to the inits. `None` if the shim has no timer, or if an older guard forked it.
+    /// Publishes the timer's value to the inits. `None` if the shim has no timer.
     #[serde(default, rename = "deadline")]
     pub(crate) timer_page: Option<TimerPage>,
     /// When to kill the shim, after its inits have had time to kill their tasks. On `CLOCK_BOOTTIME`.
     #[serde(default, rename = "kill_at_ns")]
     kill_shim_at_ns: Option<u64>,
-    /// The protocol version of the guard that forked it. Its inits support nothing newer.
+    /// Only 0.6.0 reads this, after a rollback.
     #[serde(default)]
     version: u32,
     /// Whether its inits leave reaping to a process of ordinary priority. Those of 0.5.0 and older do not.
@@ -105,12 +105,10 @@ impl Shim {
         }
     }
 
-    /// Whether this is a shared shim that an older guard forked. Its inits would run the old binary's code, so it keeps its tasks
-    /// but gets no new ones.
+    /// Whether this is a shared shim of 0.5.0 or older. It outlives its tasks, and gets no new ones, because its inits would run the
+    /// old binary's code.
     fn is_old(&self) -> bool {
-        let is_shared = !matches!(self.kind, ShimKind::Promotable { .. });
-        let has_no_page = self.kind == ShimKind::Leased && self.timer_page.is_none();
-        is_shared && (self.version < PROTOCOL_HIGHEST || has_no_page || !self.has_reapers)
+        !matches!(self.kind, ShimKind::Promotable { .. }) && !self.has_reapers
     }
 
     /// Records whether its slot is primary. The caller sets the timer with [`Self::arm`].
@@ -279,32 +277,12 @@ impl Shims {
         Ok(&self.all[self.all.len() - 1])
     }
 
-    /// Like [`Self::get_or_fork`], for a task of this slot. After an upgrade, a slot changes to a new shim only as a whole if its
-    /// tasks must share a timer.
-    pub(crate) fn for_task(&mut self, kind: &ShimKind, slot: &SlotId, tasks: &[Task]) -> nix::Result<&Shim> {
-        let runs_slot = |shim: &Shim| {
-            tasks
-                .iter()
-                .any(|task| task.shim == shim.number && task.order.slot == *slot && task.has_processes())
-        };
-
-        match kind {
-            ShimKind::Suspendable { .. } => {
-                let used =
-                    self.all.iter().position(|shim| shim.kind == *kind && !shim.dead && runs_slot(shim));
-                if let Some(index) = used {
-                    return Ok(&self.all[index]);
-                }
-            }
-            ShimKind::Promotable { .. } => {
-                if self
-                    .of_slot(slot)
-                    .is_some_and(|shim| !shim.has_reapers && !shim.is_bound() && !runs_slot(shim))
-                {
-                    self.retire(slot);
-                }
-            }
-            ShimKind::Leased | ShimKind::Free => {}
+    /// Like [`Self::get_or_fork`], for a task of this slot. A promotable slot first loses an idle shim of 0.5.0 or older.
+    pub(crate) fn for_task(&mut self, kind: &ShimKind, slot: &SlotId) -> nix::Result<&Shim> {
+        if matches!(kind, ShimKind::Promotable { .. })
+            && self.of_slot(slot).is_some_and(|shim| !shim.has_reapers && !shim.is_bound())
+        {
+            self.retire(slot);
         }
         self.get_or_fork(kind)
     }
@@ -352,11 +330,6 @@ impl Shims {
         })
     }
 
-    /// Whether any shim has a timer page that the guard must keep updating.
-    pub(crate) fn have_timer_pages(&self) -> bool {
-        self.all.iter().any(|shim| shim.timer_page.is_some())
-    }
-
     /// A new session begins: confirmations for the epochs of the previous one, including outstanding ones, no longer count.
     pub(crate) fn forget_epochs(&mut self) {
         for shim in &mut self.all {
@@ -366,11 +339,6 @@ impl Shims {
             }
             shim.armed_epoch = None;
         }
-    }
-
-    /// Whether a shim still has to confirm an epoch.
-    pub(crate) fn await_epoch(&self) -> bool {
-        self.all.iter().any(|shim| !shim.dead && shim.requested_epoch.is_some())
     }
 
     /// Whether all bound shims have exited, along with all their inits.

@@ -121,8 +121,7 @@ impl Guard {
             }
             kind => kind,
         };
-        let shim =
-            self.shims.for_task(&kind, &order.slot, &self.tasks.all).map_err(failed("fork the shim"))?;
+        let shim = self.shims.for_task(&kind, &order.slot).map_err(failed("fork the shim"))?;
 
         if leased {
             // The timer is armed before the task starts (R4), because the shim handles its messages in order.

@@ -14,7 +14,6 @@ use super::suspended_task::Suspended;
 use crate::handle::Handle;
 use crate::kernel;
 use crate::link::{self, ToInit};
-use crate::priority;
 use crate::process::Process;
 use crate::protocol::{Binding, ExitHow, InventoryEntry, Refusal, StartTask, TaskState};
 use crate::timer_page::INIT_KILLS_WITHIN_NS;
@@ -73,10 +72,10 @@ pub(crate) struct Task {
     pub(crate) kill_init_at_ns: Option<u64>,
     /// The task must be killed. If its init has not sent its hello yet, the command is never started.
     pub(crate) doomed: bool,
-    /// Its init supports the timer page and [`ToInit::KillNow`].
+    /// Its init has sent its hello, and so acts on the timer page and on [`ToInit::KillNow`].
     #[serde(default)]
     pub(crate) takes_deadline: bool,
-    /// Its init supports [`ToInit::Stop`].
+    /// Only 0.6.0 reads this, after a rollback.
     #[serde(default)]
     pub(crate) takes_stop: bool,
     /// The task has reported that it is ready.
@@ -88,7 +87,7 @@ pub(crate) struct Task {
     /// The kernel killed one of its processes for lack of memory.
     #[serde(default)]
     pub(crate) out_of_memory: bool,
-    /// Its init supports [`ToInit::SignalAll`] and [`ToInit::Run`].
+    /// Only 0.6.0 reads this, after a rollback.
     #[serde(default)]
     pub(crate) takes_calls: bool,
     /// Its init leaves reaping to a process of ordinary priority. Those of 0.5.0 and older do not.
@@ -193,20 +192,6 @@ impl Task {
     /// Whether it is killed when the lease expires, or would be after a promotion.
     pub(crate) fn may_end_with_lease(&self) -> bool {
         self.order.binding != Binding::Free || self.order.stop_on_quorum_loss
-    }
-
-    /// Gives its init the guard's priority. An init that reaps could then hang the host, so it gets that only if a kill depends on it.
-    pub(crate) fn set_priority_of_init(&self) {
-        let Some(init) = self.init else { return };
-        if !self.is_alive() {
-            return;
-        }
-
-        if self.has_reaper || self.may_end_with_lease() {
-            priority::raise_helper(init.pid());
-        } else {
-            priority::lower(init.pid());
-        }
     }
 
     /// Sends a message to its init without blocking. Fails if the socket is closed or full.
@@ -319,11 +304,7 @@ impl Task {
         }
 
         let signal = self.order.spec.stop_signal.unwrap_or(Signal::SIGTERM as i32);
-        let stop = if self.takes_stop {
-            ToInit::Stop { signal, whom: self.order.spec.kill_mode }
-        } else {
-            ToInit::Signal { signal }
-        };
+        let stop = ToInit::Stop { signal, whom: self.order.spec.kill_mode };
         if !self.is_running() || self.send(&stop).is_err() {
             return self.kill(now_ns);
         }

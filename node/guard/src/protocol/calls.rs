@@ -1,4 +1,4 @@
-//! Operator requests to a running task. A guard that does not support them responds with [`Refusal::UnknownRequest`].
+//! Operator requests to a running task.
 
 use muster_core::id::{SlotId, TaskName};
 use serde::{Deserialize, Serialize};

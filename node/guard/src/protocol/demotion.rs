@@ -28,7 +28,8 @@ pub enum DemotedProcess {
         slot: SlotId,
         /// The task.
         task: TaskName,
-        /// Whether it runs the code of Muster 0.5.0 or older, which reaps at real-time priority.
+        /// Unused. An agent of 0.6.0 requires the field.
+        #[serde(default)]
         is_outdated: bool,
     },
 }

@@ -75,9 +75,6 @@ pub enum Refusal {
     /// No such task is running.
     #[error("no such task is running")]
     NoSuchTask,
-    /// The task's init belongs to an older version that does not support the request.
-    #[error("the task was started by an older version that does not support this; restart the task")]
-    TaskTooOld,
     /// The task cannot be bound to the lease, because it was not started as promotable.
     #[error("the task was not started as promotable")]
     NotPromotable,

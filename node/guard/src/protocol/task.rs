@@ -34,35 +34,35 @@ pub struct TaskSpec {
     /// Working directory; `None`: `/`.
     #[serde(default)]
     pub directory: Option<String>,
-    /// The name of a directory under `/run` that is created for the task's user. Its path is passed in `RUNTIME_DIRECTORY`. Version 3.
+    /// The name of a directory under `/run` that is created for the task's user. Its path is passed in `RUNTIME_DIRECTORY`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runtime_directory: Option<String>,
-    /// The name of such a directory under `/var/lib`. Its path is passed in `STATE_DIRECTORY`. Version 3.
+    /// The name of such a directory under `/var/lib`. Its path is passed in `STATE_DIRECTORY`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_directory: Option<String>,
-    /// Mount points that are kept busy, so that they are not unmounted while the task runs. Version 3.
+    /// Mount points that are kept busy, so that they are not unmounted while the task runs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<String>,
     /// For a command that holds a resource that SIGKILL would not release in time, such as a file system. The command receives this
     /// signal shortly before SIGKILL; the kernel also sends it if the guard exits. The task therefore has no PID namespace, and
-    /// must exit by itself without leaving processes behind. Version 4.
+    /// must exit by itself without leaving processes behind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release_signal: Option<i32>,
     /// Whether to start the task in the mount namespace of the slot's newest task with a `release_signal`. The start is refused if
-    /// no such task is running. Version 4.
+    /// no such task is running.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub among_held: bool,
     /// The complete environment. PATH has a default, and HOME, USER, LOGNAME and SHELL default to the user's. `MUSTER_GUARD` lets
     /// the next guard find the processes that a killed guard left running.
     #[serde(default)]
     pub env: BTreeMap<String, EnvText>,
-    /// Files with further variables, which override `env`. A path prefixed with `-` is optional. Version 3.
+    /// Files with further variables, which override `env`. A path prefixed with `-` is optional.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub env_files: Vec<String>,
-    /// Whether the task may bind ports below 1024 as a non-root user. Version 3.
+    /// Whether the task may bind ports below 1024 as a non-root user.
     #[serde(default)]
     pub low_ports: bool,
-    /// The file mode creation mask; `None`: the guard's. Version 3.
+    /// The file mode creation mask; `None`: the guard's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub umask: Option<u32>,
     /// Resource limits.
@@ -71,7 +71,7 @@ pub struct TaskSpec {
     /// The signal for a graceful stop; `None`: SIGTERM.
     #[serde(default)]
     pub stop_signal: Option<i32>,
-    /// Which processes receive the stop signal. Older guards signal only the main process, and kill the others when it exits.
+    /// Which processes receive the stop signal.
     #[serde(default, skip_serializing_if = "is_usual")]
     pub kill_mode: KillMode,
     /// The grace period for a stop that the guard initiates, in milliseconds. It does so when it shuts down, and when the
@@ -90,27 +90,27 @@ pub struct TaskSpec {
     /// The secrets that are removed from the logged output of failed checks. Guards that ignore this field log no such output.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hidden: Vec<EnvText>,
-    /// Whether the task reports readiness through `NOTIFY_SOCKET`, as under systemd. Version 3.
+    /// Whether the task reports readiness through `NOTIFY_SOCKET`, as under systemd.
     #[serde(default)]
     pub notify: bool,
-    /// The command that removes the kernel state that the task leaves behind. Version 2.
+    /// The command that removes the kernel state that the task leaves behind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clean_up: Option<CleanUp>,
     /// R22: the watchdog resets the host if the task or its clean-up outlasts the lease. The task is refused without an armed
-    /// watchdog. Older guards ignore this field, but they cannot take over a session that has a watchdog.
+    /// watchdog.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub watchdog: bool,
-    /// Whether a guard that shuts down keeps the task until its other tasks have stopped and its session has ended. Version 5.
+    /// Whether a guard that shuts down keeps the task until its other tasks have stopped and its session has ended.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stops_last: bool,
     /// R29: how long the task may stay suspended after the lease has expired, in milliseconds. With 0 it is killed instead. A slot
-    /// is suspended only if all of its tasks that are bound to the lease can be. A task with `notify` can be once it is ready. Version 5.
+    /// is suspended only if all of its tasks that are bound to the lease can be. A task with `notify` can be once it is ready.
     ///
     /// A task with a `release_signal` keeps running once it is ready, and a task with `among_held` may stay blocked in a system call.
     /// The value must therefore be 0 unless the held resource is safe without a lease, as a replicated volume is.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub suspend_ms: u64,
-    /// R29: the command is not frozen, but withdraws its resource on request; see [`crate::withdrawal`]. Version 5.
+    /// R29: the command is not frozen, but withdraws its resource on request; see [`crate::withdrawal`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub withdraws: bool,
 }
@@ -170,15 +170,15 @@ pub struct Limits {
     /// Stack, in bytes.
     #[serde(default)]
     pub stack_bytes: Option<u64>,
-    /// Total memory of the task's processes, in bytes. Enforced only where the guard can use cgroups for it. Version 3.
+    /// Total memory of the task's processes, in bytes. Enforced only where the guard can use cgroups for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_max_bytes: Option<u64>,
-    /// Total CPU time of the task's processes, in percent of one core. Also requires cgroups. Version 3.
+    /// Total CPU time of the task's processes, in percent of one core. Also requires cgroups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_max_percent: Option<u32>,
 }
 
-/// The processing applied to log lines. Older guards write the lines unchanged.
+/// The processing applied to log lines.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLines {
     /// Whether each line is prefixed with a timestamp, such as `2026-01-31T12:00:00.000Z`, and a space.

@@ -5,8 +5,7 @@ use std::sync::atomic::Ordering;
 use libtest_mimic::{Failed, Trial};
 use muster_core::id::Epoch;
 use muster_core::lease::terms::{AckTerms, LeaseReport};
-use muster_guard::client::ClientError;
-use muster_guard::protocol::{ClientRole, LeasePhase, Refusal, Request};
+use muster_guard::protocol::{LeasePhase, Request};
 use muster_test_support::safety_violation;
 use nix::sys::signal::Signal;
 
@@ -23,7 +22,6 @@ pub fn trials() -> Vec<Trial> {
         trial("epochs_inits_enforce_a_shortened_lease", false, || shortened_lease_is_enforced("muster-shim")),
         trial("epochs_shims_enforce_a_shortened_lease", false, || shortened_lease_is_enforced("muster-init")),
         trial("epochs_a_stopped_shim_delays_confirmation", false, a_stopped_shim_delays_confirmation),
-        trial("epochs_an_older_binary_cannot_take_over", false, an_older_binary_cannot_take_over),
         trial("epochs_change_the_heartbeat_period", false, epochs_change_the_heartbeat_period),
     ]
 }
@@ -132,32 +130,6 @@ fn a_stopped_shim_delays_confirmation() -> TestResult {
     signal(shim, Signal::SIGCONT);
     reported(&host, "the upgraded guard confirms epoch 2", |report| report.epoch == Epoch(2))?;
     assert!(runs(pid));
-    Ok(())
-}
-
-/// The stand-in accepts handover forms 1 to 3, and its first trial lasts until the session has an epoch.
-fn an_older_binary_cannot_take_over() -> TestResult {
-    let mut host = Host::start()?;
-    host.open_session()?;
-    let pid = host.start_stamping("db", "stamp")?;
-    let (older, tried, go) = (host.path("older"), host.path("tried"), host.path("go"));
-    let script = format!(
-        "#!/bin/sh\nhead -c 10 <&3 | grep -q '\"form\":[123],' || exit 1\n: > {}\nuntil [ -e {} ]; do sleep 0.01; done\n",
-        tried.display(),
-        go.display()
-    );
-    std::fs::write(&older, script)?;
-    std::fs::set_permissions(&older, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
-    let mut observer = host.client(ClientRole::Observer)?;
-    let upgrade =
-        std::thread::spawn(move || observer.call(Request::Reload { exe: older.display().to_string() }));
-    eventually("a state without an epoch is accepted", || tried.exists().then_some(()))?;
-    host.voter.grant(terms(1, LONG_MS));
-    reported(&host, "epoch 1 is held", |report| report.epoch == Epoch(1))?;
-    std::fs::write(go, "")?;
-    let outcome = upgrade.join().map_err(|_| "the client panicked")?;
-    assert!(matches!(outcome, Err(ClientError::Refused(Refusal::CannotTakeOver { .. }))), "{outcome:?}");
-    assert!(host.phase()? == LeasePhase::Valid && runs(pid));
     Ok(())
 }
 

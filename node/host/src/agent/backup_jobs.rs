@@ -47,7 +47,7 @@ pub(super) fn watch(
                 let Some(RunningJob { id, pid, kind }) = running_job(&state, instance) else { continue };
                 let generation = instance.generation;
                 let link = previous.remove(&(generation, pid)).unwrap_or_else(|| {
-                    let names = Socket::Backup.candidates(cluster, name.as_str(), &id, generation);
+                    let socket = Socket::Backup.name(cluster, name.as_str(), &id, generation);
                     let link = Link {
                         node,
                         job: id.slot.service,
@@ -56,7 +56,7 @@ pub(super) fn watch(
                         connector: Arc::clone(&connector),
                         submit: Arc::clone(&submit),
                     };
-                    AbortOnDropHandle::new(tokio::spawn(link.run(names, pid)))
+                    AbortOnDropHandle::new(tokio::spawn(link.run(socket, pid)))
                 });
                 links.insert((generation, pid), link);
             }
@@ -91,16 +91,16 @@ struct Link {
 }
 
 impl Link {
-    async fn run(self, names: [String; 2], pid: i32) {
+    async fn run(self, socket: String, pid: i32) {
         // The job repeats its latest report on each connection.
-        while let Err(error) = self.exchange(&names, pid).await {
+        while let Err(error) = self.exchange(&socket, pid).await {
             tracing::debug!(job = %self.job, "the report of a job was not recorded: {error}");
             tokio::time::sleep(CONNECT_PAUSE).await;
         }
     }
 
-    async fn exchange(&self, names: &[String], pid: i32) -> io::Result<()> {
-        let mut connection = self.connector.connect_runner(names, pid).await?;
+    async fn exchange(&self, socket: &str, pid: i32) -> io::Result<()> {
+        let mut connection = self.connector.connect_runner(socket, pid).await?;
         loop {
             let report = connection.receive().await?;
             let has_ended = matches!(report, JobReport::Ended(_));

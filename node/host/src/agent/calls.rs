@@ -77,10 +77,10 @@ impl AgentHandle {
         let instances = self.local_instances();
         let runner = instances.iter().filter(|instance| instance.slot == id.slot).find_map(|instance| {
             let (_, pid) = instance.pids.iter().find(|(task, _)| *task == id.task)?;
-            Some((Socket::Reload.candidates(self.cluster, node, &id, instance.generation), *pid))
+            Some((Socket::Reload.name(self.cluster, node, &id, instance.generation), *pid))
         });
-        let (names, pid) = runner.ok_or(CallError::NotRunning)?;
-        let Some(client) = reload_socket::Client::connect(&names, pid).await? else {
+        let (socket, pid) = runner.ok_or(CallError::NotRunning)?;
+        let Some(client) = reload_socket::Client::connect(&socket, pid).await? else {
             return self.signal(id, Signal::SIGHUP as i32, false).await.map(|()| Delivered::Unconfirmed);
         };
         let late = |_| CallError::ReloadPending(limit);

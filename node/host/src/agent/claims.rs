@@ -192,8 +192,8 @@ impl Shared {
 
     async fn exchange(&self, runner: &Runner, recorded: &mut u64) -> io::Result<std::convert::Infallible> {
         let Runner { id, generation, pid } = runner;
-        let names = Socket::Claim.candidates(self.cluster, self.name.as_str(), id, *generation);
-        let mut connection = Connection::open(&names, *pid).await?;
+        let socket = Socket::Claim.name(self.cluster, self.name.as_str(), id, *generation);
+        let mut connection = Connection::open(&socket, *pid).await?;
         loop {
             let report: Report = connection.receive().await?;
             let repairs = report.repairs;

@@ -19,10 +19,6 @@ const START_TIME: Duration = Duration::from_secs(30);
 const LOG_BYTES_MAX: u64 = 4 << 20;
 const LOG_FILES_KEPT: u32 = 2;
 const DEFAULT_USER: &str = "nobody";
-/// Guards of earlier protocol versions ignore [`TaskSpec::low_ports`].
-const LOW_PORTS_VERSION: u32 = 3;
-/// Guards of earlier protocol versions ignore [`TaskSpec::stops_last`].
-const STOPS_LAST_VERSION: u32 = 5;
 
 /// A program that outlives the agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,12 +96,6 @@ impl AgentHandle {
         self.view.borrow().boot.is_some()
     }
 
-    /// Whether a guard is connected that keeps the voter process until its other tasks have stopped.
-    #[must_use]
-    pub fn can_run_voter(&self) -> bool {
-        self.has_guard() && self.guard.version() >= STOPS_LAST_VERSION
-    }
-
     /// Lists the tasks of a daemon. The guard forgets them once all have exited.
     ///
     /// # Errors
@@ -144,13 +134,6 @@ impl AgentHandle {
         }
         if command.user.is_some() || !is_root {
             return self.start_daemon_as(command, command.user.as_deref(), is_root).await;
-        }
-        if self.guard.version() < LOW_PORTS_VERSION {
-            tracing::warn!(
-                "the {name} runs as root, because the guard is too old to let {DEFAULT_USER} bind low ports; \
-                 upgrade the guard"
-            );
-            return self.start_daemon_as(command, None, false).await;
         }
         match self.start_daemon_as(command, Some(DEFAULT_USER), true).await {
             Err(GuardError::Refused(

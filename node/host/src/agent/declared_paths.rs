@@ -9,8 +9,8 @@ use muster_core::data::{DataCommand, MAX_DECLARED_PATHS};
 use muster_core::id::{NodeId, Revision};
 use muster_core::problem::MAX_MESSAGE_BYTES;
 use muster_core::spec::{Driver, TaskSpec};
+use muster_core::state::State;
 use muster_core::state::image::Version;
-use muster_core::state::{State, features};
 
 use super::images::Images;
 
@@ -27,7 +27,7 @@ impl DeclaredPaths {
         images: &Images,
         submit: &dyn Submit,
     ) -> bool {
-        if !state.has_features(features::LEVEL_20_DATA_RECORDS) {
+        if state.is_upgrading() {
             return false;
         }
 

@@ -17,9 +17,9 @@ use muster_core::backoff::Backoff;
 use muster_core::id::{NodeId, Revision, SecretName};
 use muster_core::spec::HostPath;
 use muster_core::spec::driver::container::{Engine as Wanted, Pull};
+use muster_core::state::State;
 use muster_core::state::image::{in_engine, is_about};
 use muster_core::state::session::Session;
-use muster_core::state::{State, features};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -135,13 +135,11 @@ pub(super) fn required_images(state: &State, node: NodeId) -> RequiredImages {
             }
         }
     }
-    // An older leader would not recognise a name with an engine.
-    if state.has_features(features::LEVEL_8_SAFE_ROLLOUTS) {
-        let mut engines = BTreeMap::<String, usize>::new();
-        all.values().for_each(|requirement| *engines.entry(requirement.image.clone()).or_default() += 1);
-        all.values_mut()
-            .for_each(|requirement| requirement.names_engine = engines.get(&requirement.image) > Some(&1));
-    }
+
+    let mut engines = BTreeMap::<String, usize>::new();
+    all.values().for_each(|requirement| *engines.entry(requirement.image.clone()).or_default() += 1);
+    all.values_mut()
+        .for_each(|requirement| requirement.names_engine = engines.get(&requirement.image) > Some(&1));
     all
 }
 

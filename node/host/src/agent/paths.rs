@@ -15,8 +15,8 @@ use muster_core::backoff::Backoff;
 use muster_core::command::Command;
 use muster_core::id::{NodeId, Revision, SessionId};
 use muster_core::spec::{HostPath, VipSpec};
-use muster_core::state::{State, features};
-use muster_guard::protocol::{ExitHow, LOOK_PATHS_MAX, Refusal, Reply, Request};
+use muster_core::state::State;
+use muster_guard::protocol::{ExitHow, LOOK_PATHS_MAX, Reply, Request};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -161,7 +161,7 @@ impl HostPaths {
             }
             Ok(Reply::Checked { how: Some(ExitHow::Signal(_)) | None, .. }) => Ok(None),
             Ok(_) => Err(LookError::Guard(GuardError::Unexpected)),
-            Err(GuardError::Refused(Refusal::UnknownRequest { .. })) => Err(LookError::GuardTooOld),
+
             Err(error) => Err(LookError::Guard(error)),
         }
     }
@@ -213,14 +213,7 @@ async fn report_needs(
                     let (missing, looked) = wanted.report_of(findings);
                     (missing.into_iter().chain(others).take(REPORTED_PATHS_MAX).collect(), looked)
                 }
-                // A host that cannot probe starts no task that needs a path.
-                Err(error @ LookError::GuardTooOld) => {
-                    if wanted.declared > wanted.looked {
-                        tracing::warn!("tasks that require a path cannot start on this host: {error}");
-                    }
-                    let all = wanted.needs.iter().cloned().chain(others);
-                    (all.take(REPORTED_PATHS_MAX).collect(), wanted.declared)
-                }
+
                 Err(error) => {
                     tracing::debug!("cannot probe the paths that tasks require on this host: {error}");
                     (wanted.missing.clone(), wanted.looked)
@@ -275,8 +268,6 @@ struct Wanted {
     missing: BTreeSet<HostPath>,
     /// The newest service spec whose requirements the cluster has recorded as probed.
     looked: Revision,
-    /// Whether the cluster stores [`HostPath::TimedOut`].
-    stores_timeouts: bool,
 }
 
 impl Wanted {
@@ -290,7 +281,7 @@ impl Wanted {
                 missing.extend(self.missing.iter().filter(|known| known.concerns(&path)).cloned());
                 looked = self.looked;
             } else {
-                missing.insert(if self.stores_timeouts { path.timed_out() } else { path });
+                missing.insert(path.timed_out());
             }
         }
         (missing, looked)
@@ -298,7 +289,6 @@ impl Wanted {
 
     /// Applies a new state. Returns whether there is something new to probe.
     fn follow(&mut self, state: &State, node: NodeId) -> bool {
-        self.stores_timeouts = state.has_features(features::LEVEL_14_SAFE_PLACEMENT);
         let has_newer_login = self.images.values().any(|requirement| requirement.has_newer_login(state));
         if self.seen.replace(state.topology) == Some(state.topology) && !has_newer_login {
             return false;
@@ -314,15 +304,8 @@ impl Wanted {
         let images = images::required_images(state, node);
         let vips = vips::declared(state);
 
-        // Older agents do not record which spec was probed.
-        let declared = if state.has_features(features::LEVEL_5_HOST_PROBES) {
-            services().map(|service| service.declared).max().unwrap_or_default()
-        } else {
-            Revision::default()
-        };
-
-        let session =
-            if state.has_features(features::LEVEL_4_TASK_OPTIONS) { state.session_of(node) } else { None };
+        let declared = services().map(|service| service.declared).max().unwrap_or_default();
+        let session = state.session_of(node);
         let needs_nothing = needs.is_empty() && images.is_empty() && vips.is_empty();
         let session = session.filter(|session| !(needs_nothing && session.missing.is_empty()));
         self.missing = session.map(|session| session.missing.clone()).unwrap_or_default();

@@ -74,6 +74,8 @@ pub(super) struct Reconciler {
     pub steps: JoinSet<(SlotId, Generation, StepResult)>,
     /// The last state that was compared.
     pub seen: Option<StateKey>,
+    /// No task is changed while this is set; see [`State::awaits_raise`].
+    pub awaits_raise: bool,
     pub outages: Outages,
     pub unclean: mpsc::Receiver<Unclean>,
     pub links: Links,
@@ -167,6 +169,9 @@ impl Reconciler {
 
         let key =
             StateKey { topology: state.topology, is_paused: state.pause.is_some(), is_held: state.is_held() };
+        if std::mem::replace(&mut self.awaits_raise, state.awaits_raise()) {
+            concerned = self.slots_where(|_| true);
+        }
         if self.seen == Some(key) {
             return concerned;
         }
@@ -257,10 +262,9 @@ impl Reconciler {
 
     /// Advances each of these instances by one step, and reports the resulting changes.
     fn advance(&mut self, concerned: &BTreeSet<SlotId>) {
-        if concerned.is_empty() {
+        if concerned.is_empty() || self.awaits_raise {
             return;
         }
-
         let view = self.view.borrow().clone();
         for slot in concerned {
             let Some(instance) = self.instances.get_mut(slot) else { continue };

@@ -17,8 +17,6 @@ use crate::guard_link::GuardError;
 
 /// The time limit of an inspection. That of the most processes takes a few seconds.
 const INSPECTION_TIME: Duration = Duration::from_secs(30);
-/// Guards of earlier protocol versions cannot run a program in the host's PID namespace.
-const HOST_PROCESSES_VERSION: u32 = 4;
 
 /// The owner of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +64,7 @@ impl AgentHandle {
         tasks: &[(Owner, i32)],
     ) -> Result<BTreeSet<String>, InspectionError> {
         let run_dir = self.run_dir.as_deref().ok_or(InspectionError::NoGuard)?;
-        if self.guard.version() < HOST_PROCESSES_VERSION {
+        if !self.has_guard() {
             return Err(InspectionError::NoGuard);
         }
 

@@ -22,8 +22,8 @@ use muster_core::backoff::Backoff;
 use muster_core::command::Command;
 use muster_core::id::{ClusterId, Generation, NodeId, NodeName, SlotId};
 use muster_core::promotion::{Activity, Data, Directive, DiskMark, Order, Report};
+use muster_core::state::State;
 use muster_core::state::replica_sets::PromotionCommand;
-use muster_core::state::{State, features};
 use muster_guard::protocol::Request;
 use muster_runners::replica::channel::Connection;
 use muster_runners::socket_name::Socket;
@@ -159,11 +159,11 @@ impl Link {
     async fn run(mut self) {
         let cluster = self.shared.cluster;
         let node = self.shared.node_name.as_str();
-        let names = Socket::Replica.candidates(cluster, node, &self.runner.id, self.runner.generation);
+        let socket = Socket::Replica.name(cluster, node, &self.runner.id, self.runner.generation);
         let mut pause = CONNECT_PAUSES.first;
 
         loop {
-            let error = match self.shared.connector.connect_runner(&names, self.runner.pid).await {
+            let error = match self.shared.connector.connect_runner(&socket, self.runner.pid).await {
                 Ok(connection) => self.exchange(connection).await.unwrap_or_else(|error| error),
                 Err(error) => error,
             };
@@ -243,10 +243,10 @@ impl Link {
                 received = connection.receive_report() => {
                     let (mut report, diagnostics) = received?;
                     probes.replace(outcomes_of(&state, &self.runner.id.slot.service, diagnostics.probes));
-                    findings.replace(&state, diagnostics.findings);
+                    findings.replace( diagnostics.findings);
                     self.record_size(diagnostics.data_bytes);
 
-                    remove_unsupported_fields(&state, &mut report);
+
                     let recorded_mark = self.recorded(&state).and_then(|recorded| recorded.disk_mark);
                     report.disk_mark = DiskMark::later(recorded_mark, report.disk_mark);
                     reports.receive(report, clock::monotonic());
@@ -356,27 +356,4 @@ impl Link {
 fn differs_from_sent(directive: &Directive, sent: Option<&Directive>) -> bool {
     let Some(sent) = sent else { return true };
     Directive { revision: directive.revision, ..sent.clone() } != *directive
-}
-
-/// The state would drop these fields, so the report would be submitted again and again.
-fn remove_unsupported_fields(state: &State, report: &mut Report) {
-    if !state.has_features(features::LEVEL_14_VERIFIED_POSITIONS) {
-        report.remove_level_14_fields();
-    }
-    if !state.has_features(features::LEVEL_15_REGIONS) {
-        report.remove_level_15_times();
-    }
-    if !state.has_features(features::LEVEL_15_DISK_MARKS) {
-        report.disk_mark = None;
-    }
-    if !state.has_features(features::LEVEL_16_LOG_BOUNDS) {
-        report.log_bound = None;
-    }
-    if !state.has_features(features::LEVEL_17_REPOSITORY) {
-        report.archive = None;
-    }
-    if !state.has_features(features::LEVEL_19_SAFE_RELEASES) {
-        report.declared_roles = None;
-        report.former_role = None;
-    }
 }

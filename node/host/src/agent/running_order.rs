@@ -25,6 +25,6 @@ pub(super) fn of(state: &State, id: &TaskId, generation: Generation, node: &Node
         spec: service.tasks.iter().find(|task| task.name == id.task)?.clone(),
         service,
         run: None,
-        socket_cluster: None,
+        cluster: state.cluster.as_ref()?.id,
     })
 }

@@ -123,9 +123,9 @@ async fn a_signal_reaches_the_main_process_or_all_of_them() {
     agent.reload(id("server"), Reload::Signal("SIGUSR1".to_owned())).await.unwrap();
     assert_eq!(world.guard.signals(), [(1, false), (2, true), (10, false)]);
     assert_eq!(agent.signal(id("other"), 1, false).await, Err(CallError::NotRunning));
-    // Like an older guard, this one does not support running commands alongside tasks.
+    // This guard does not support running commands alongside tasks.
     let unknown = agent.reload(id("server"), Reload::Command(vec!["true".to_owned()])).await;
-    assert_eq!(unknown, Err(CallError::GuardTooOld));
+    assert!(matches!(unknown, Err(CallError::Guard(_))), "{unknown:?}");
     assert_eq!(left_of_calls(&world), 0, "no socket stays");
 }
 
@@ -360,46 +360,6 @@ async fn an_instance_given_up_before_a_restart_of_the_agent_is_not_started_again
     until("it to be given up", || world.cluster.failure(&slot("db")).is_some()).await;
     assert_eq!(world.guard.revoked(&slot("db")), Some(generation));
     assert_eq!(world.guard.starts("server"), 1);
-}
-
-/// The guard would ignore the settings that it does not know. After an in-place upgrade, its version is checked again.
-#[tokio::test]
-async fn older_guard_starts_no_task_with_unsupported_settings() {
-    let world = World::new();
-    world.guard.set_version(2);
-    let agent = world.start_agent();
-    until("a valid session", || agent.valid_session().is_some()).await;
-    let mut spec = service("db", Mode::Exclusive, &["server"]);
-    spec.restart.attempts = 1000;
-    let exec = spec.tasks[0].driver.as_exec_mut().unwrap();
-    exec.umask = Some(0o27);
-    world.cluster.declare(spec);
-    world.cluster.place(&slot("db"));
-    let is_reported = || {
-        let message = world.cluster.placement(&slot("db")).and_then(|p| p.observed.message);
-        message.is_some_and(|m| m.contains("is an older version"))
-    };
-    until("the reason to be told", is_reported).await;
-    assert_eq!(world.guard.starts("server"), 0);
-    world.guard.set_version(3);
-    world.until_state(&slot("db"), InstanceState::Running).await;
-}
-
-/// The first start must succeed, because this service is given up after one failure.
-#[tokio::test]
-async fn a_guard_that_was_upgraded_in_place_is_asked_again_before_a_start_is_refused() {
-    let world = World::new();
-    world.guard.set_version(2);
-    let agent = world.start_agent();
-    until("a valid session", || agent.valid_session().is_some()).await;
-    world.guard.set_version(3);
-    let mut spec = service("db", Mode::Exclusive, &["server"]);
-    spec.restart.attempts = 0;
-    spec.tasks[0].driver.as_exec_mut().unwrap().umask = Some(0o27);
-    world.run(spec.clone()).await;
-    spec.name = slot("next").service;
-    world.run(spec).await;
-    assert_eq!(world.guard.hellos(), 2, "once is enough");
 }
 
 #[tokio::test]

@@ -6,8 +6,8 @@ use std::time::Duration;
 use muster_base::submit::Submit;
 use muster_core::command::Command;
 use muster_core::id::NodeId;
+use muster_core::state::State;
 use muster_core::state::fence::{FenceCommand, Watchdog};
-use muster_core::state::{State, features};
 use muster_guard::protocol::{ArmedWatchdog, Refusal, Reply, Request, WatchdogConfig};
 use tokio::sync::watch;
 
@@ -104,9 +104,7 @@ impl WatchdogKeeper {
             Ok(Reply::Watchdog(armed)) if armed.config == *config => (WatchdogState::Armed, Some(armed)),
             Ok(Reply::Watchdog(armed)) => (WatchdogState::Outdated(armed.config.clone()), Some(armed)),
             Err(GuardError::Refused(Refusal::Watchdog { reason })) => failed(reason),
-            Err(GuardError::Refused(Refusal::UnknownRequest { .. })) => failed(
-                "the guard is an older version; upgrade it with 'systemctl reload muster-guard'".to_owned(),
-            ),
+
             Ok(_) | Err(_) => return None,
         };
 
@@ -119,7 +117,7 @@ impl WatchdogKeeper {
 fn report(state: &State, node: NodeId, armed: &ArmedWatchdog) -> Option<FenceCommand> {
     let session = state.session_of(node).filter(|session| session.guard_boot == armed.guard_boot)?;
     let is_recorded = session.watchdog.as_ref().is_some_and(|known| known.timeout_ms >= armed.timeout_ms);
-    if !state.has_features(features::LEVEL_9_FENCING) || is_recorded {
+    if is_recorded {
         return None;
     }
 

@@ -24,18 +24,6 @@ pub enum CallError {
     /// The task is not running, or its guard is shutting down.
     #[error("it is not running")]
     NotRunning,
-    /// The guard does not support the request.
-    #[error(
-        "the guard on that host is an older version that does not support this operation; upgrade it in \
-         place there: systemctl reload muster-guard"
-    )]
-    GuardTooOld,
-    /// The task's init does not support terminals.
-    #[error(
-        "it was started by an older version that does not support terminals; upgrade the guard on that \
-         host (systemctl reload muster-guard) and restart the service, or omit -t"
-    )]
-    NoTerminals,
     /// The reload did not succeed.
     #[error("reload failed: {0}")]
     ReloadFailed(String),
@@ -54,7 +42,6 @@ impl From<GuardError> for CallError {
     fn from(error: GuardError) -> Self {
         match error {
             GuardError::Refused(Refusal::NoSuchTask | Refusal::Stopping) => Self::NotRunning,
-            GuardError::Refused(Refusal::UnknownRequest { .. }) => Self::GuardTooOld,
             error => Self::Guard(error),
         }
     }
@@ -63,17 +50,5 @@ impl From<GuardError> for CallError {
 impl From<std::io::Error> for CallError {
     fn from(error: std::io::Error) -> Self {
         Self::System(error.to_string())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_older_guard_is_named_with_the_remedy() {
-        let unknown = Refusal::UnknownRequest { reason: "unknown variant `call`".to_owned() };
-        let error = CallError::from(GuardError::Refused(unknown));
-        assert!(error.to_string().contains("systemctl reload muster-guard"), "{error}");
     }
 }

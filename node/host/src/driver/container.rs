@@ -27,8 +27,6 @@ const INSIDE: &str = "in-container";
 const INSIDE_SLACK: Duration = Duration::from_secs(2);
 /// The label with a container's instance.
 const INSTANCE_LABEL: &str = "muster.instance";
-/// The first guard protocol with clean-ups.
-const CLEANS_UP: u32 = 2;
 /// Engines count in billionths of a CPU.
 const NANOS_PER_PERCENT: u64 = 10_000_000;
 
@@ -96,11 +94,6 @@ fn links(container: &ContainerSpec, secrets: &SecretValues) -> Vec<Link> {
         redis_password: link.redis_password.as_ref().and_then(password),
     });
     links.collect()
-}
-
-/// The guard protocol that it needs. A guard that ignored the clean-up would leave a container outside its task running.
-pub(super) fn needed_version(container: &ContainerSpec) -> u32 {
-    if container.options.pid_namespace == PidNamespace::Engine { CLEANS_UP } else { 0 }
 }
 
 /// The command that removes the task's traces from the host, also after it was killed.

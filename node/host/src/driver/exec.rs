@@ -6,7 +6,7 @@ use std::path::Path;
 use muster_core::spec::{Driver, ExecSpec, SandboxSpec};
 use muster_guard::protocol as guard;
 
-use super::under_guard::{CLEANS_UP, HEEDS_ALL, environment};
+use super::under_guard::environment;
 use super::{Cause, SecretValues, StartOrder};
 use muster_runners::sandbox;
 use muster_runners::signal::signal_number;
@@ -65,22 +65,6 @@ pub(super) fn sandboxed(
 /// A command that runs beside a task, as its user. The guard does not know the user of a sandboxed task.
 pub(super) fn beside(argv: Vec<String>, driver: &Driver, muster: &Path) -> Vec<String> {
     if sandbox_of(driver).is_some() { sandbox::beside(argv, muster) } else { argv }
-}
-
-/// The lowest guard protocol version that supports all declared settings; 0: any.
-pub(super) fn needed_version(exec: &ExecSpec) -> u32 {
-    let is_plain = exec.env_files.is_empty()
-        && exec.umask.is_none()
-        && !exec.low_ports
-        && exec.runtime_directory.is_none()
-        && exec.state_directory.is_none()
-        && exec.limits.memory_max_bytes.is_none()
-        && exec.limits.cpu_max_percent.is_none();
-    match (is_plain, &exec.clean_up) {
-        (false, _) => HEEDS_ALL,
-        (true, Some(_)) => CLEANS_UP,
-        (true, None) => 0,
-    }
 }
 
 /// The task's declared clean-up command, without its environment.

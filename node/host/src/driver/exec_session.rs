@@ -130,7 +130,7 @@ impl ExecSession {
         send(&watcher.socket, &[theirs])?;
         let known = tokio::time::timeout(ORDER_TIME, watcher.socket.read_u8()).await;
         if !matches!(known, Ok(Ok(_))) {
-            return Err(CallError::NoTerminals);
+            return Err(CallError::NotRunning);
         }
         let (_, stderr) = pipe::pipe()?;
         Ok(Self { stdin, stdout, stderr, screen: Some(screen), watcher })
@@ -223,19 +223,7 @@ impl Drop for OneShotSocket {
 
 #[cfg(test)]
 mod tests {
-    use super::terminal::Size;
     use super::*;
-
-    #[tokio::test]
-    async fn a_task_of_an_older_version_gets_no_terminal() {
-        let (socket, mut theirs) = UnixStream::pair().unwrap();
-        // The watcher disconnects if it does not receive three descriptors.
-        tokio::spawn(async move { theirs.read_u8().await });
-        let terminal = Terminal { name: "xterm".to_owned(), size: Size { rows: 24, columns: 80 } };
-        let watcher = Watcher::new(socket);
-        let refused = ExecSession::in_terminal(watcher, &terminal).await.map(drop);
-        assert_eq!(refused, Err(CallError::NoTerminals));
-    }
 
     #[tokio::test]
     async fn last_line_of_command_output_is_kept() {

@@ -103,7 +103,6 @@ mod tests {
 
     use super::*;
     use crate::driver::TaskId;
-    use crate::driver::under_guard::{HOLDS, needed_version};
 
     /// A task with a shared device and a tmpfs, behind their holders.
     fn held(driver: Driver, fenced_by_operator: bool) -> Arc<ServiceSpec> {
@@ -135,16 +134,10 @@ mod tests {
                 spec: task.clone(),
                 service: Arc::clone(service),
                 run: None,
-                socket_cluster: None,
+                cluster: muster_core::id::ClusterId(1),
             };
             work(held, &order, Path::new("muster"))
         })
-    }
-
-    #[test]
-    fn all_tasks_require_a_guard_that_supports_mounts() {
-        let run = held(Driver::Exec(ExecSpec::default()), false);
-        assert_eq!(run.tasks.iter().map(needed_version).collect::<Vec<_>>(), [HOLDS; 3]);
     }
 
     #[test]

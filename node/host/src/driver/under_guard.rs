@@ -14,7 +14,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use muster_core::calendar::UtcTime;
 use muster_core::spec;
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_guard::protocol::{self as guard, EnvText, ExitHow, LogLines, LogSpec, Refusal, Reply, Request};
 use nix::errno::Errno;
 use tokio::sync::watch;
@@ -28,18 +28,10 @@ use super::{
 use crate::connections::listening;
 use crate::guard_link::{GuardError, GuardLink};
 use crate::task_logs::{LOG_BYTES_MAX, LOG_FILES_KEPT, attempts, log_dir};
-use muster_base::clock;
 use muster_runners::container::order::ClusterDns;
 
 /// A start may have to read a program from a slow disk.
 pub(super) const START_TIME: Duration = Duration::from_secs(30);
-const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
-/// The first guard protocol version that runs clean-up commands.
-pub(super) const CLEANS_UP: u32 = 2;
-/// The first version that supports [`guard::TaskSpec::env_files`] and the settings that were added with it.
-pub(super) const HEEDS_ALL: u32 = 3;
-/// The first version with holder tasks, which hold a resource for other tasks.
-pub(super) const HOLDS: u32 = 4;
 /// Extra time to wait for the guard, on top of a check's own timeout.
 const CHECK_SLACK: Duration = Duration::from_secs(2);
 /// `info`, because the severity of a line is unknown.
@@ -120,9 +112,7 @@ impl UnderGuard {
         let task = order.id.task.clone();
         let node = order.node.clone();
         let cannot = |cause| DriverError::Cannot(StartProblem { task: task.clone(), cause });
-        if !self.supports_version(needed_version(&order.spec)).await {
-            return Err(cannot(Cause::GuardTooOld { node }));
-        }
+
         self.record_secret_revision(&order).await;
         let secrets = self.secrets_of(&order).await?;
         let spec = match &self.files {
@@ -167,10 +157,7 @@ impl UnderGuard {
     fn with_suspension(&self, task: guard::TaskSpec, order: &StartOrder) -> guard::TaskSpec {
         let Some(state) = self.state.as_ref().map(|state| Arc::clone(&state.borrow())) else { return task };
         let suspend_ms = u64::try_from(order.service.suspension_limit().as_millis()).unwrap_or(u64::MAX);
-        if !state.has_features(features::LEVEL_15_SUSPENSION)
-            || order.binding == guard::Binding::Free
-            || suspend_ms == 0
-        {
+        if order.binding == guard::Binding::Free || suspend_ms == 0 {
             return task;
         }
 
@@ -185,20 +172,6 @@ impl UnderGuard {
             task.env.insert(muster_runners::vip::LEASE_VARIABLE.to_owned(), ttl_ms.into());
         }
         task
-    }
-
-    /// Whether the guard supports this protocol version. A guard that was upgraded in place keeps its connection, and reports its
-    /// new version only on a new one.
-    async fn supports_version(&self, version: u32) -> bool {
-        if self.guard.version() < version {
-            self.guard.reconnect().await;
-            let end = clock::monotonic() + ORDER_TIME;
-            while self.guard.call(Request::LeaseStatus, ORDER_TIME).await.is_err() && clock::monotonic() < end
-            {
-                tokio::time::sleep(RECONNECT_PAUSE).await;
-            }
-        }
-        self.guard.version() >= version
     }
 
     pub(crate) async fn secrets_of(&self, order: &StartOrder) -> Result<SecretValues, DriverError> {
@@ -379,22 +352,6 @@ fn mount_point(need: &spec::HostPath) -> Option<String> {
 /// Whether the task reports its own readiness.
 fn notifies(task: &spec::TaskSpec) -> bool {
     task.check().is_some_and(|health| health.check == spec::Check::Notify)
-}
-
-/// The lowest guard protocol version that supports the task; 0: any.
-pub(super) fn needed_version(task: &spec::TaskSpec) -> u32 {
-    let of_driver = match &task.driver {
-        spec::Driver::Exec(exec) => exec::needed_version(exec),
-        spec::Driver::Mount(_) => HOLDS,
-        spec::Driver::Container(container) => container::needed_version(container),
-        spec::Driver::Claim(_)
-        | spec::Driver::Ocf(_)
-        | spec::Driver::Unit(_)
-        | spec::Driver::Vip(_)
-        | spec::Driver::Postgres(_) => 0,
-    };
-    let of_mounts = if task.mounts.is_empty() { 0 } else { HOLDS };
-    of_driver.max(of_mounts).max(if notifies(task) { HEEDS_ALL } else { 0 })
 }
 
 /// The task's declared clean-up command, without its environment.

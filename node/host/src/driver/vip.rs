@@ -53,19 +53,3 @@ pub(super) fn work(
     }
     guard::TaskSpec { argv, env, ..guard::TaskSpec::default() }
 }
-
-#[cfg(test)]
-mod tests {
-    use muster_core::id::TaskName;
-    use muster_core::spec::{Driver, TaskSpec};
-
-    use super::*;
-    use crate::driver::under_guard::{HEEDS_ALL, needed_version};
-
-    #[test]
-    fn vip_requires_a_guard_with_readiness_notification() {
-        let vip = VipSpec::new("10.0.0.50".parse().unwrap());
-        let task = TaskSpec::new(TaskName::new("address").unwrap(), Driver::Vip(vip));
-        assert_eq!(needed_version(&task), HEEDS_ALL);
-    }
-}

@@ -26,9 +26,9 @@ pub trait GuardConnector: Debug + Send + Sync + 'static {
     /// If the guard cannot be started.
     fn start_guard(&self) -> io::Result<bool>;
 
-    /// Connects to a runner that the guard has started, under one of the names of its socket.
-    fn connect_runner<'a>(&'a self, names: &'a [String], pid: i32) -> BoxFuture<'a, io::Result<Connection>> {
-        Connection::open(names, pid).boxed()
+    /// Connects to a runner that the guard has started, by the name of its socket.
+    fn connect_runner<'a>(&'a self, socket: &'a str, pid: i32) -> BoxFuture<'a, io::Result<Connection>> {
+        Connection::open(socket, pid).boxed()
     }
 
     /// The program that guards are started from; `None` where there are no real processes.

@@ -195,13 +195,13 @@ mod tests {
     #[tokio::test]
     async fn the_outcome_is_repeated_until_an_agent_confirms_it() {
         let pid = nix::unistd::getpid().as_raw();
-        let names = [format!("muster-backup-test-{pid}")];
-        let listener = UnixListener::bind(format!("\0{}", names[0])).unwrap();
+        let name = format!("muster-backup-test-{pid}");
+        let listener = UnixListener::bind(format!("\0{name}")).unwrap();
         let outcome = JobReport::Ended(JobOutcome::Failed("cause".to_owned()));
         let (_sender, reports) = watch::channel(Some(outcome.clone()));
         let serving = tokio::spawn(serve(listener, nix::unistd::geteuid().as_raw(), reports));
         for confirms in [false, true] {
-            let mut agent = Connection::open(&names, pid).await.unwrap();
+            let mut agent = Connection::open(&name, pid).await.unwrap();
             assert_eq!(agent.receive::<JobReport>().await.unwrap(), outcome);
             assert!(!serving.is_finished());
             if confirms {

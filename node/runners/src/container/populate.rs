@@ -61,7 +61,7 @@ impl Volumes {
     /// Opens the container's root file system, without the mounts that cover parts of it.
     fn open_image(&self, pid: i64, root: Option<&str>) -> io::Result<File> {
         match root {
-            // This needs no `CAP_SYS_PTRACE`, which an older guard lacks.
+            // This needs no `CAP_SYS_PTRACE`.
             Some(root) => among_mounts(&self.host, || File::open(root)),
             // Only some storage drivers report a path, and Docker's containerd image store never does. The copy of a mount
             // has no mounts on it.

@@ -26,7 +26,11 @@ pub(super) fn expand(entry: &str) -> Vec<String> {
 /// As in a shell, a wildcard does not match the dot of a hidden file.
 fn matches(pattern: &str, name: &str) -> bool {
     let options = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
-    glob::Pattern::new(pattern).is_ok_and(|pattern| pattern.matches_with(name, options))
+    // The library reserves repeated stars for directories.
+    let mut characters: Vec<char> = pattern.chars().collect();
+    characters.dedup_by(|second, first| (*first, *second) == ('*', '*'));
+    glob::Pattern::new(&String::from_iter(characters))
+        .is_ok_and(|pattern| pattern.matches_with(name, options))
 }
 
 #[cfg(test)]
@@ -35,9 +39,14 @@ mod tests {
 
     #[test]
     fn wildcards_match_as_in_a_shell() {
-        for (pattern, name) in
-            [("*.env", "a.env"), ("a?c*", "abc"), ("*a*b", "xaab"), (".*", ".a"), ("[a-c]", "b")]
-        {
+        for (pattern, name) in [
+            ("*.env", "a.env"),
+            ("a?c*", "abc"),
+            ("*a*b", "xaab"),
+            (".*", ".a"),
+            ("[a-c]", "b"),
+            ("**.env", "a.env"),
+        ] {
             assert!(matches(pattern, name), "{pattern} {name}");
         }
         for (pattern, name) in [("*.env", "a.env~"), ("*.env", ".a.env"), ("a?", "a")] {

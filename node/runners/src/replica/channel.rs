@@ -66,8 +66,8 @@ impl Connection {
     ///
     /// # Errors
     /// If nothing listens, or another process does.
-    pub async fn open(names: &[String], runner: i32) -> io::Result<Self> {
-        let stream = crate::socket_name::connect(names).await?;
+    pub async fn open(socket: &str, runner: i32) -> io::Result<Self> {
+        let stream = crate::socket_name::connect(socket).await?;
         if stream.peer_cred()?.pid() != Some(runner) {
             return Err(io::Error::other("another process listens on the task's socket"));
         }

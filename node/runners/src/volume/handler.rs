@@ -87,24 +87,11 @@ pub(super) fn install(resource: &Resource, disks: &[pool::Disks]) -> Result<(), 
     check(service)
 }
 
-/// Converts the file of a copy that release 0.3.0 has attached, which names the host. The caller holds [`record::lock`].
-pub(super) fn remove_host_name(service: &ServiceName) -> Result<(), VolumeError> {
-    let file = record::path(service, "res");
-    let text = std::fs::read_to_string(&file).map_err(VolumeError::io(file.display()))?;
-    match text.lines().find(|line| line.starts_with("  on ")) {
-        Some(old) if old != HOST_SECTION => {
-            record::write(&file, text.replacen(old, HOST_SECTION, 1).as_bytes())
-        }
-        Some(_) | None => Ok(()),
-    }
-}
-
 /// Repairs the configuration of an attached copy and checks that its handler would work, unless another program is changing it.
 pub(super) fn inspect(name: &CopyName) -> Result<(), VolumeError> {
     let service = &name.service;
     let Some(lock) = record::try_lock(service) else { return Ok(()) };
     let Some(record) = Record::read(service)?.filter(|record| record.name == *name) else { return Ok(()) };
-    remove_host_name(service)?;
     check(service)?;
 
     // A promotion must not wait for the programs.

@@ -14,9 +14,7 @@ use nix::sys::signal::SigSet;
 
 use super::protocol::{Answer, Question, Resource, Volume};
 use super::record::{self, Record};
-use super::{
-    VolumeError, agent, drbd, file_system, handler, local, presence, restore, snapshot, write_probe,
-};
+use super::{VolumeError, agent, drbd, file_system, local, presence, restore, snapshot, write_probe};
 use crate::mount;
 
 /// The time limit for the promotion and for each answer of the cluster. The restart policy applies after it.
@@ -215,9 +213,6 @@ impl Order {
         let Some(record) = Record::read(service)?.filter(|record| record.matches(&resource)) else {
             return Ok(Err("the copy is not attached".to_owned()));
         };
-        if !record.is_local {
-            handler::remove_host_name(service)?;
-        }
 
         // Each decision observes DRBD again, so the second one sees the result of the disconnection.
         let decide = || {

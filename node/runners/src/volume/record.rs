@@ -187,7 +187,7 @@ pub fn usage(minor: u32) -> Option<Usage> {
     read(&path(&minor, "usage")).ok()?
 }
 
-/// The probe of a mounted volume, as its holder has last published it. The holders of release 0.3.0 have none.
+/// The probe of a mounted volume, as its holder has last published it.
 #[must_use]
 pub fn write_probe(minor: u32) -> Option<WriteProbe> {
     read(&path(&minor, "probe")).ok()?

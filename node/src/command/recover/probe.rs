@@ -126,7 +126,7 @@ pub(super) fn check(source: &Source, responses: &BTreeMap<NodeName, Response>) -
 /// Compares logs as Raft does: by the term of the last entry, then by length.
 fn is_newer(view: &v1::RaftView, source: Position) -> bool {
     if view.last_log_term == 0 || source.term == 0 {
-        // Older agents and backups do not state that term.
+        // A backup does not state that term.
         return view.last_log_index > source.index && view.term >= source.term;
     }
     (view.last_log_term, view.last_log_index) > (source.term, source.index)

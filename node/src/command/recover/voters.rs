@@ -10,7 +10,7 @@ use muster_core::lease::membership::majority_of;
 use super::source::Source;
 use crate::guard_session;
 
-/// Returns the hosts on which a voter responds. A voter process of version 0.4.0 ignores the query, but may acknowledge the
+/// Returns the hosts on which a voter responds. A voter that does not answer the query may still acknowledge the
 /// heartbeats of this host's guard meanwhile.
 pub(super) async fn running(config: &Config, source: &Source) -> BTreeSet<NodeName> {
     let guard = guard_session::local_guard(config);

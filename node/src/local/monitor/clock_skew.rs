@@ -8,7 +8,7 @@ use muster_core::command::Command;
 use muster_core::id::NodeId;
 use muster_core::problem::{Problem, kind};
 use muster_core::scheduler::span;
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 use tokio::time::Instant;
@@ -98,8 +98,7 @@ impl Monitor {
         let mut client = self.peers.cluster(voter).ok()?;
         let answer =
             tokio::time::timeout(ANSWER_TIMEOUT, client.get_raft(v1::GetRaftRequest { stale: true })).await;
-        // Agents of version 0.1.0 do not report their clock.
-        let theirs = Some(answer.ok()?.ok()?.into_inner().clock_ms).filter(|ms| *ms > 0)?;
+        let theirs = answer.ok()?.ok()?.into_inner().clock_ms;
         i64::try_from(i128::from(theirs) - i128::from(clock::wall_now().0)).ok()
     }
 
@@ -116,8 +115,7 @@ impl Monitor {
 
     fn must_correct(&self) -> bool {
         let state = self.state();
-        state.has_features(features::LEVEL_8_CLOCK_CORRECTION)
-            && state.now.since(self.proposer.clock().agreed()) > SKEW_TOLERANCE
+        state.now.since(self.proposer.clock().agreed()) > SKEW_TOLERANCE
             && self.raft.status().role == Role::Leader
     }
 

@@ -5,8 +5,7 @@ use muster_base::probes::Recorder;
 use muster_core::id::NodeName;
 use muster_core::probe::{self, Outcome, Probe};
 use muster_core::problem::{Problem, kind, suspension};
-use muster_core::state::features;
-use muster_guard::protocol::{DemotedProcess, Demotion, LeasePhase, LeaseStatus};
+use muster_guard::protocol::{Demotion, LeasePhase, LeaseStatus};
 use muster_host::agent::WatchdogState;
 use tokio::sync::watch;
 
@@ -36,16 +35,7 @@ impl Monitor {
             let (down, mut problems) = link_probe.check(&state, self.me, links);
             let slow = voter_probe.check(&state, self.me, links);
 
-            let stores_links = state.has_features(features::LEVEL_9_LINK_REPORTS);
-            let stores_slow_voters = state.has_features(features::LEVEL_14_SAFE_OPERATIONS);
-            report.send_replace(LinkReport {
-                down_links: if stores_links { down } else { None },
-                slow_voters: if stores_slow_voters {
-                    slow.keys().copied().collect()
-                } else {
-                    Default::default()
-                },
-            });
+            report.send_replace(LinkReport { down_links: down, slow_voters: slow.keys().copied().collect() });
 
             problems.splice(0..0, slow.into_values());
             problems.extend(broken_links.check(&state, self.me, links));
@@ -99,14 +89,7 @@ fn demotion_problem(name: &NodeName, demotion: &Demotion) -> Option<Problem> {
         return None;
     }
 
-    let remedy = match &demotion.process {
-        DemotedProcess::Init { slot, is_outdated: true, .. } => format!(
-            "it was started by Muster 0.5.0 or older; if the instance still runs, run 'musterctl service restart {}' at a \
-             convenient time",
-            slot.service
-        ),
-        _ => "if this recurs, look for pauses of the virtual machine, and see the kernel's log".to_owned(),
-    };
+    let remedy = "if this recurs, look for pauses of the virtual machine, and see the kernel's log";
     let message = format!(
         "{} on {name} occupied a CPU at real-time priority, and was demoted for a moment; {remedy}",
         demotion.process
@@ -139,13 +122,14 @@ fn watchdog_problem(name: &NodeName, state: WatchdogState, fed: Option<&str>) ->
 #[cfg(test)]
 mod tests {
     use muster_core::id::{ServiceName, SlotId, TaskName};
+    use muster_guard::protocol::DemotedProcess;
 
     use super::*;
 
     #[test]
     fn a_demotion_is_reported_for_ten_minutes() {
         let slot = SlotId { service: ServiceName::new("web").unwrap(), index: 0 };
-        let process = DemotedProcess::Init { slot, task: TaskName::new("main").unwrap(), is_outdated: true };
+        let process = DemotedProcess::Init { slot, task: TaskName::new("main").unwrap(), is_outdated: false };
         let reported = |ago_ms| {
             demotion_problem(&NodeName::new("n1").unwrap(), &Demotion { process: process.clone(), ago_ms })
         };
@@ -154,7 +138,7 @@ mod tests {
         assert!(
             problem.is_advisory() && problem.message.starts_with("the init of task main of web/0 on n1 ")
         );
-        assert!(problem.message.contains("'musterctl service restart web'"));
+
         assert_eq!(reported(600_001), None);
     }
 

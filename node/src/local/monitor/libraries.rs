@@ -12,7 +12,7 @@ use muster_base::clock;
 use muster_core::id::{NodeName, ServiceName, TaskName};
 use muster_core::problem::{Problem, kind};
 use muster_core::spec::Mode;
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_host::agent::replaced_files::{InspectionError, Owner};
 use tokio::time::{Instant, sleep};
 
@@ -149,10 +149,7 @@ impl Monitor {
         let state = self.state();
         let outdated = self.agent.outdated();
         let node = &self.name;
-        // An agent below this level would show the advice as a warning.
-        if !state.has_features(features::LEVEL_18_HOST_UPDATES) {
-            return Vec::new();
-        }
+
         let mut problems = Vec::new();
         let mut services = BTreeMap::<&ServiceName, Users<'_>>::new();
         for it in outdated.iter() {

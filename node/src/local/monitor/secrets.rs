@@ -5,7 +5,7 @@ use std::path::Path;
 
 use muster_core::id::SecretName;
 use muster_core::problem::{Problem, kind};
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_host::agent::LocalInstance;
 use muster_host::driver::TaskId;
 use muster_host::driver::under_guard::secret_revisions;
@@ -38,8 +38,7 @@ impl Monitor {
     ) -> Option<Problem> {
         let (kind, name, effect) = match outdated.iter().find(|name| state.is_database_password(name)) {
             Some(name) => (kind::PASSWORD_OUTDATED, name, ", which its database no longer accepts"),
-            // An agent below this level would show the advice as a warning.
-            None if !state.has_features(features::LEVEL_18_DATABASE_WATCH) => return None,
+
             None => (kind::SECRET_OUTDATED, outdated.first()?, ""),
         };
         let slot = &instance.slot;

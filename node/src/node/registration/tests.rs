@@ -51,18 +51,3 @@ async fn unanswered_registration_is_retried_without_backoff() {
     let times = submissions_in_ten_minutes(false).await;
     assert!(times > 5000, "{times}");
 }
-
-#[test]
-fn service_addresses_are_registered_once_all_agents_store_them() {
-    let mut state = muster_fixtures::founded(Timestamp(0), NodeDescription::default());
-    let node = NodeId(1);
-    let service_addresses = vec!["10.1.0.1".parse().unwrap()];
-    let description = NodeDescription { service_addresses, ..state.nodes[&node].description.clone() };
-    state.features = features::LEVEL_11_CONDITIONS;
-    assert_eq!(description_update(&state, node, &description), None);
-    state.features = features::LEVEL_12_ENDPOINTS;
-    assert_eq!(
-        description_update(&state, node, &description),
-        Some(Command::DescribeNode { node, description })
-    );
-}

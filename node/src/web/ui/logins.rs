@@ -108,9 +108,7 @@ impl Logins {
         command: BearerCommand,
     ) -> Result<Revision, ApiError> {
         let command = Command::Bearer(command);
-        if let Some(level) = command.required_level() {
-            self.0.published.state.borrow().require_features(level)?;
-        }
+
         let BearerGrant { owner, kind, role, scope, hash, not_after, .. } = grant.clone();
         let principal = Principal::Bearer { owner, kind, role, scope, hash, ends: not_after };
         let actor = Actor {

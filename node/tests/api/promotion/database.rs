@@ -12,7 +12,6 @@ use muster_proto::v1;
 use muster_proto::v1::act_on_service_request::Act;
 use serde_json::{Value, json};
 
-use crate::levels;
 use crate::solo::Solo;
 
 /// The offset of every instance, which is the LSN 1/3000148.
@@ -53,7 +52,6 @@ impl Database {
                 solo.node_at(&format!("n{number}"), Role::Worker, &format!("127.0.0.{number}:1")).await;
             sessions.push(solo.open_session_of(node).await);
         }
-        levels::raise(&solo).await;
         let cordon = Some(v1::act_on_node_request::Act::Cordon(true));
         let mut api = solo.cluster();
         api.act_on_node(v1::ActOnNodeRequest { node: "n1".into(), act: cordon, ..Default::default() })

@@ -57,8 +57,11 @@ impl Solo {
         let hash = *blake3::hash(name.as_bytes()).as_bytes();
         let (id, expires) = (name.to_owned(), muster_core::time::Timestamp(u64::MAX));
         self.write(Command::CreateToken(TokenGrant { id, hash, role, expires, uses: 1 })).await;
-        let description =
-            NodeDescription { addresses: vec![address.to_owned()], ..NodeDescription::default() };
+        let description = NodeDescription {
+            addresses: vec![address.to_owned()],
+            features: (1, self.state().features),
+            ..NodeDescription::default()
+        };
         let name = NodeName::new(name).unwrap();
         let add = AddNode { name, description, role, token_hash: hash };
         let id = self.write(Command::AddNode(add)).await;

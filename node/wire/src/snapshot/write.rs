@@ -1,6 +1,6 @@
 //! Writes a state as snapshot records.
 
-use muster_core::state::{Cluster, State, features};
+use muster_core::state::{Cluster, State};
 use muster_proto::v1::{self, StateRecord, state_record::Record};
 
 use super::record::{
@@ -44,29 +44,14 @@ pub fn write_state<E>(
     super::control::records(state).try_for_each(put)
 }
 
+/// The version that the previous release reads.
+const PREVIOUS_STATE_VERSION: u32 = 16;
+
 fn header(state: &State) -> v1::StateHeader {
     let configs = state.membership.configs.iter();
     let (audit_changes, audit_refusals) = state.audit.totals();
     v1::StateHeader {
-        version: match state.features {
-            features::LEVEL_20_DATA_RECORDS.. => STATE_VERSION,
-            features::LEVEL_18_REBOOT_TURNS.. => 16,
-            features::LEVEL_17_REPOSITORY.. => 15,
-            features::LEVEL_16_DEFERRED_CLOSE.. => 14,
-            features::LEVEL_15_DISK_MARKS.. => 13,
-            features::LEVEL_14_VERIFIED_POSITIONS.. => 12,
-            features::LEVEL_13_JOBS.. => 11,
-            features::LEVEL_12_ENDPOINTS.. => 10,
-            features::LEVEL_11_BEARER_TOKENS.. => 9,
-            features::LEVEL_10_PROMOTABLE.. => 8,
-            features::LEVEL_9_LEASE_EPOCHS.. => 7,
-            features::LEVEL_8_SAFE_ROLLOUTS.. => 6,
-            features::LEVEL_7_CONTAINER_MOUNTS.. => 5,
-            features::LEVEL_6_DRIVERS.. => 4,
-            features::LEVEL_5_HOST_PROBES.. => 3,
-            features::LEVEL_3_STRICT_APPLY.. => 2,
-            _ => 1,
-        },
+        version: if state.is_upgrading() { PREVIOUS_STATE_VERSION } else { STATE_VERSION },
         revision: state.revision.0,
         topology: state.topology.0,
         observed: state.observed.0,

@@ -192,17 +192,18 @@ fn session_command() -> impl Strategy<Value = Command> {
                 last_heartbeat,
             });
     prop_oneof![
-        3 => open_session().prop_map(Command::OpenSession),
-        1 => close.prop_map(Command::CloseSession),
-        1 => (session_id(), plan(), option::of(stamp()))
-            .prop_map(|(session, plan, last_heartbeat)| Command::Fenced { session, plan, last_heartbeat }),
-        1 => (session_id(), any::<u64>())
-            .prop_map(|(session, to)| Command::Reopen { session, to: Reopens(to) }),
-        1 => (session_id(), any::<bool>(), any::<bool>())
-            .prop_map(|(session, gone, not_replicating)| Command::NoteAgent { session, gone, not_replicating }),
-        1 => (0..=features::HIGHEST).prop_map(|to| Command::RaiseFeatures { to }),
-        3 => plan().prop_map(Command::ApplyPlan),
-    ]
+            3 => open_session().prop_map(Command::OpenSession),
+            1 => close.prop_map(Command::CloseSession),
+            1 => (session_id(), plan(), option::of(stamp()))
+                .prop_map(|(session, plan, last_heartbeat)| Command::Fenced { session, plan, last_heartbeat }),
+            1 => (session_id(), any::<u64>())
+                .prop_map(|(session, to)| Command::Reopen { session, to: Reopens(to) }),
+            1 => (session_id(), any::<bool>(), any::<bool>())
+                .prop_map(|(session, gone, not_replicating)| Command::NoteAgent { session, gone, not_replicating }),
+            1 => (0..=features::HIGHEST).prop_map(|to| Command::RaiseFeatures { to }),
+            1 => (0..=features::HIGHEST).prop_map(|to| Command::ForceRaise { to }),
+    3 => plan().prop_map(Command::ApplyPlan),
+        ]
 }
 
 fn report_command() -> BoxedStrategy<Command> {

@@ -398,6 +398,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Reopen { .. } => "reopen",
         Command::NoteAgent { .. } => "note_agent",
         Command::RaiseFeatures { .. } => "raise_features",
+        Command::ForceRaise { .. } => "force_raise",
         Command::NotePaths { .. } => "note_paths",
         Command::ApplyPlan(_) => "apply_plan",
         Command::Stopped(_) => "stopped",
@@ -499,6 +500,7 @@ fn the_bytes_of_every_kind_of_command_stay_as_recorded() {
             change: NodeChange::DrainForReboot(DrainOptions { deadline: None, max_parallel: 3, force: true }),
         }])
         .chain(data::commands())
+        .chain([Command::ForceRaise { to: 20 }])
     {
         record(&mut actual, kind(&command), &proposed(command));
     }

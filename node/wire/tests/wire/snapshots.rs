@@ -146,28 +146,7 @@ fn the_snapshot_version_rises_with_the_feature_level() {
         let Some(Record::Header(header)) = &records[0].record else { panic!("the header comes first") };
         header.version
     };
-    let versions = [
-        0,
-        features::LEVEL_3_STRICT_APPLY,
-        features::LEVEL_4_TASK_OPTIONS,
-        features::LEVEL_5_HOST_PROBES,
-        features::LEVEL_6_DRIVERS,
-        features::LEVEL_7_CONTAINER_MOUNTS,
-        features::LEVEL_8_KEEP_SERVICES,
-        features::LEVEL_9_LEASE_EPOCHS,
-        features::LEVEL_10_PROMOTABLE,
-        features::LEVEL_11_BEARER_TOKENS,
-        features::LEVEL_12_ENDPOINTS,
-        features::LEVEL_13_JOBS,
-        features::LEVEL_14_VOLUMES,
-        features::LEVEL_15_SUSPENSION,
-        features::LEVEL_16_DEFERRED_CLOSE,
-        features::LEVEL_17_REPOSITORY,
-        features::LEVEL_18_REBOOT_TURNS,
-        features::HIGHEST,
-    ]
-    .map(version);
-    assert_eq!(versions, [1, 2, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17]);
+    assert_eq!([0, features::PREVIOUS, features::HIGHEST].map(version), [16, 16, 17]);
 }
 
 #[test]

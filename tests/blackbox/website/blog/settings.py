@@ -37,7 +37,7 @@ MIDDLEWARE = [
 ]
 TEMPLATES = [{"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True}]
 
-# Releases up to 0.5.0 provide no URLs. libpq then reads the port and the login from PGPORT, PGUSER and PGPASSWORD.
+# Without a URL, libpq reads the port and the login from PGPORT, PGUSER and PGPASSWORD.
 _URL = urlsplit(os.environ.get("DATABASE_URL", "postgresql://127.0.0.1/site"))
 DATABASES = {
     "default": {

@@ -70,7 +70,7 @@ async fn held_by(run: &mut Run, node: &str) -> Result<Vec<String>, Failure> {
     let holds = match run.client.get_fencing(pb::GetFencingRequest::default()).await {
         Ok(fencing) => fencing.holds,
         Err(failure) if failure.is_unanswered() => return Err(failure),
-        // An agent of an older version does not support fencing.
+        // The removal itself reports any other refusal.
         Err(_) => Vec::new(),
     };
     Ok(holds.into_iter().filter(|hold| hold.node == node).map(|hold| hold.instance).collect())

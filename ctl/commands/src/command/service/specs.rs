@@ -93,7 +93,7 @@ pub async fn show(run: &mut Run, names: &[String]) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Adds the processes if they are available; an older agent reports none.
+/// Adds the processes if they are available.
 async fn add_processes(run: &mut Run, service: &mut Service, revision: u64) {
     let asked = pb::ListProcessesRequest {
         service: service.name.clone(),

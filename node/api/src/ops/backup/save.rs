@@ -9,8 +9,8 @@ use muster_auth::api_error::ApiError;
 use muster_auth::note::CallSummary;
 use muster_backup::Recipients;
 use muster_cluster::peers::Peers;
-use muster_core::id::{NodeId, Revision};
-use muster_core::state::{State, features};
+use muster_core::id::NodeId;
+use muster_core::state::State;
 use muster_proto::v1;
 use tokio::sync::Semaphore;
 use tonic::{Request, Status};
@@ -45,29 +45,11 @@ impl Operations {
         context.summarize(&request);
         // The caller chooses the recipient, so a worker could otherwise obtain the keys of the CA and of the secrets.
         context.check_is_no_worker(&self.state())?;
-        if self.leader_predates_backups() {
-            return self.save_as_follower(context, request).await;
-        }
+
         self.on_leader(context, CallKind::Read { stale: false }, request, |state, request| async move {
             self.stream_backup(&state, &request).await
         })
         .await
-    }
-
-    /// Lets the first upgraded member make a backup before the leader is upgraded.
-    async fn save_as_follower(
-        &self,
-        context: &CallContext,
-        request: v1::SaveSnapshotRequest,
-    ) -> OpResult<Chunks> {
-        if !self.state().is_in_raft(self.handles.me) {
-            let cause =
-                "the leader runs a version of Muster without backups; use --endpoint with an upgraded voter";
-            return Err(ApiError::Invalid(cause.to_owned()).into());
-        }
-        let revision = Revision(self.newest_revision(context).await?);
-        let state = self.state_at_or_lagging(context, revision).await?;
-        Ok(self.stream_backup(&state, &request).await?)
     }
 
     async fn stream_backup(
@@ -82,7 +64,7 @@ impl Operations {
         let first = v1::SnapshotChunk {
             data: Bytes::new(),
             backup: Some(muster_wire::saved_backup_to_proto(&saved)),
-            recordable: state.has_features(features::LEVEL_9_BACKUPS),
+            recordable: !state.awaits_raise(),
         };
         Ok(self.stream(permit, CHUNKS_AHEAD, move |out| async move {
             let mut rest = Bytes::from(file);

@@ -86,16 +86,6 @@ fn kind_and_cause(filter: &str) -> (&str, Option<&str>) {
     filter.split_once(':').map_or((filter, None), |(kind, cause)| (kind, Some(cause)))
 }
 
-/// Returns whether a filter names a cause. A leader below feature level 14 would match no event with it.
-pub(super) fn filters_by_cause(config: &HookConfig) -> bool {
-    config.events.iter().any(|filter| kind_and_cause(filter).1.is_some())
-}
-
-/// Returns whether a filter uses [`UNPLANNED`]. A leader below feature level 16 would match no event with it.
-pub(super) fn filters_unplanned(config: &HookConfig) -> bool {
-    config.events.iter().any(|filter| kind_and_cause(filter).1 == Some(UNPLANNED))
-}
-
 /// Returns the causes that a filter can name for events of this kind.
 fn causes_of(kind: &str) -> Vec<&'static str> {
     use ElectionCause::{Bootstrap, Failover, Restart, Switchover};

@@ -117,6 +117,7 @@ fn origin(command: &Command) -> Origin {
         | Command::NoteAgent { .. }
         | Command::CorrectClock { .. }
         | Command::RaiseFeatures { .. }
+        | Command::ForceRaise { .. }
         | Command::Lease(
             LeaseCommand::Retime(_)
             | LeaseCommand::Settle(_)
@@ -175,7 +176,9 @@ impl Operations {
         let state = self.state();
         let sender = context.node()?;
         let about = |subject: String| ApiError::SpeaksForAnother { caller: state.name_of(sender), subject };
-        command.required_level().map_or(Ok(()), |level| state.require_features(level))?;
+        if matches!(command.unconditional(), Command::Data(_)) {
+            state.require_upgraded()?;
+        }
         match origin(command) {
             Origin::Node(node) if node == sender => Ok(Some(Actor::agent(&state.name_of(sender)))),
             Origin::Node(node) => Err(about(format!("node {}", state.name_of(node)))),

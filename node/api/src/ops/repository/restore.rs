@@ -10,7 +10,7 @@ use muster_core::command::{Proposal, UserRole};
 use muster_core::id::{RequestId, Revision, SecretName, ServiceName};
 use muster_core::refusal::Refusal;
 use muster_core::repository::{Keys, RepositoryCommand, RestoreRequest, RestoreSource};
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_core::time::Timestamp;
 use muster_proto::v1;
 use muster_proto::v1::restore_service_request::Act;
@@ -36,7 +36,6 @@ impl Operations {
             let needs = Needs::Admin.in_words();
             return Err(ApiError::NotAllowed { caller, needs }.into());
         }
-        self.state().require_features(features::LEVEL_17_REPOSITORY)?;
         self.on_leader(context, CallKind::Write, request, |_, request| {
             Box::pin(self.restore_on_leader(context, request))
         })

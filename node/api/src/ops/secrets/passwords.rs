@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use muster_auth::api_error::ApiError;
 use muster_core::id::SecretName;
-use muster_core::promotion::{Activity, Password, Report};
+use muster_core::promotion::Password;
 use muster_core::spec::ServiceSpec;
+use muster_core::state::State;
 use muster_core::state::service::Service;
-use muster_core::state::{State, features};
 
 /// How many passwords of the service's database are this secret.
 pub(super) fn uses(spec: &ServiceSpec, name: &SecretName) -> usize {
@@ -18,16 +18,9 @@ pub(super) fn uses(spec: &ServiceSpec, name: &SecretName) -> usize {
     passwords.filter(|used| *used == name).count()
 }
 
-/// Whether a service has this secret as a password, and all its running instances apply a change.
+/// Whether a service has this secret as a password, and so applies a change without a restart.
 pub(super) fn is_reloaded(state: &State, service: &Service, name: &SecretName) -> bool {
-    let is_old = |report: &Report| {
-        matches!(report.activity, Activity::Primary | Activity::Streaming) && report.slots.is_none()
-    };
-    uses(&service.spec, name) > 0
-        && state.has_features(features::LEVEL_14_POSTGRES_ROTATION)
-        && state.replica_set(&service.spec.name, state.now).is_some_and(|(set, context)| {
-            !set.members.keys().filter_map(|id| set.live_report(&context, *id)).any(is_old)
-        })
+    uses(&service.spec, name) > 0 && state.replica_sets.contains_key(&service.spec.name)
 }
 
 /// The services whose instances were started with a previous value of this secret, if a declared database now rejects that.

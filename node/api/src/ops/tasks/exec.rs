@@ -7,7 +7,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use muster_core::id::{Generation, NodeId, SlotId, TaskName};
 use muster_core::spec::Restart;
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_guard::protocol::{ExitHow, RunOutcome};
 use muster_proto::v1;
 use muster_proto::v1::exec_input::Input;
@@ -86,9 +86,6 @@ impl Operations {
             return self.exec_local(id, order, terminal, input_stream).await;
         }
 
-        if !order.on_host && is_container(&state, &id, placement.generation) == Some(true) {
-            check_enters_containers(&state, node)?;
-        }
         let index = Some(id.slot.index);
         let task = id.task.to_string();
         let there = v1::ExecOrder { index, task, local_only: true, ..order };
@@ -151,20 +148,6 @@ impl Operations {
 /// Whether the task is a container in the version that this placement runs. `None` if there is no such task.
 fn is_container(state: &State, id: &TaskId, generation: Generation) -> Option<bool> {
     current_task(state, id, generation).map(|task| task.driver.as_container().is_some())
-}
-
-/// An older agent would run a command that is meant for a container on its host, as root.
-fn check_enters_containers(state: &State, node: NodeId) -> Result<(), ApiError> {
-    match state.nodes.get(&node) {
-        Some(node) if node.description.features.1 < features::LEVEL_13_CONTAINER_GROUPS => {
-            Err(ApiError::NotCalled(format!(
-                "the agent on {} is an older version that cannot run commands inside a container; upgrade it, or \
-                 use --on-host",
-                node.name
-            )))
-        }
-        _ => Ok(()),
-    }
 }
 
 fn check_command(command: &[String]) -> Result<(), ApiError> {

@@ -57,7 +57,7 @@ impl Operations {
         if request.local_only {
             return Ok(here().await);
         }
-        // Each task is named: without a name, an agent of an older version also signals virtual IP tasks.
+        // Each task is named, so that all nodes signal the same ones.
         let named = |task: &TaskName| v1::SignalRequest {
             local_only: true,
             task: task.to_string(),

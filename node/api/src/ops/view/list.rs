@@ -112,7 +112,7 @@ impl View<'_> {
             created_ms: service.created.0,
             former: count(service.former.iter().filter(|former| !former.left).count()),
             made: service.made().0,
-            feature_level: service.spec.features(),
+            feature_level: service.spec.feature_level(),
             kept: if with_kept { kept(self.state, service) } else { Vec::new() },
             applied: with_kept.then(|| authorship(self.state, service.made())),
             restore: self.state.data_backups.restores.get(name).map(|it| restore_view(self.state, name, it)),

@@ -155,7 +155,7 @@ impl View<'_> {
         own.map_or(&node.report, |(_, report)| report)
     }
 
-    /// A virtual IP task that version 0.1.0 started does not notice such a fault, and keeps running.
+    /// The running instances whose host reports that it cannot serve their virtual IP.
     fn unreachable_vips(&self) -> impl Iterator<Item = (NodeId, Problem)> + '_ {
         self.state.slots.iter().filter_map(|(id, slot)| {
             let placement = slot.current().filter(|placement| placement.is_running())?;

@@ -15,7 +15,6 @@ use muster_core::promotion::probes::FailedProbe;
 use muster_core::promotion::{Activity, Member, MemberId, Phase, Position};
 use muster_core::spec::ServiceSpec;
 use muster_core::state::failback::PendingFailback;
-use muster_core::state::features;
 use muster_core::state::service::Service;
 use muster_proto::v1;
 use muster_view::state::{FailoverReadiness, ReplicaRole, ReplicaState, ReplicationState};
@@ -177,9 +176,7 @@ impl<'a> View<'a> {
         status.failed_probes = assessment.failed_probes().map(str::to_owned).collect();
         status.unknown_probes = self.state.unknown_replica_probes(&spec.name, set);
 
-        let is_tested = status.unknown_probes.is_empty()
-            && assessment.confirming() > 0
-            && self.state.has_features(features::LEVEL_15_PROBES);
+        let is_tested = status.unknown_probes.is_empty() && assessment.confirming() > 0;
         let readiness = if status.failover_paused || !status.failed_probes.is_empty() {
             FailoverReadiness::NotReady
         } else if status.can_fail_over && status.failover_obstacle.is_empty() {

@@ -197,7 +197,7 @@ fn a_slow_link_between_two_voters_costs_the_margin_and_makes_the_third_zone_crit
 #[test]
 fn a_new_leader_that_has_had_no_response_knows_that_a_change_of_the_voters_is_due() {
     let mut log = Log::of_three();
-    log.state.features = features::LEVEL_9_VOTER_COUNT;
+    log.state.features = features::HIGHEST;
     log.state.voting.count = Some(VoterCount::Fixed(1));
     let facts = Facts { leader: Some(NodeId(1)), reachable: [NodeId(1)].into(), ..Facts::default() };
     let is_settled = |log: &Log| {
@@ -354,7 +354,7 @@ fn node_that_does_not_replicate_causes_a_warning() {
     let mut log = Log::of_three();
     assert!(log.status().warnings.is_empty());
     let session = *log.state.sessions.keys().next().unwrap();
-    log.state.features = muster_core::state::features::LEVEL_5_HOST_PROBES;
+    log.state.features = features::HIGHEST;
     log.write(Command::NoteAgent { session, gone: true, not_replicating: true });
     let status = log.status();
     assert_eq!(status.nodes[0].agent, "down");

@@ -42,7 +42,7 @@ impl<R: Rules> HostLease<R> {
 
         let is_renewed = self.renew(now);
         if is_renewed {
-            // Only the saved state has this number, because older guards require it.
+            // Only the saved state has this number, because a guard of 0.6.0 requires it.
             self.base_seq = ack.seq;
         }
         // The kernel timers must also follow a deadline that has moved to an earlier time.

@@ -54,7 +54,8 @@ pub struct HostLeaseState {
     pub closed_seen: bool,
     /// The deadline; `None` before the first majority of acks.
     pub deadline: Option<SavedInstant>,
-    /// The heartbeat whose ack last renewed the lease; 0 without one. Older guards require the field.
+    /// The heartbeat whose ack last renewed the lease; 0 without one. A guard of 0.6.0 requires the field.
+    #[serde(default)]
     pub base_seq: u64,
     /// The sequence numbers and send times of recent heartbeats, in ascending order.
     pub sends: Vec<(u64, SavedInstant)>,

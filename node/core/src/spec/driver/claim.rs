@@ -14,7 +14,6 @@ use crate::spec::file::table::table;
 use crate::spec::file::{EnvEntry, TaskEntry};
 use crate::spec::validate::{SpecError, wrong};
 use crate::spec::{Enforcement, HealthSpec, HostPath, Mode, Restart, TaskSpec};
-use crate::state::features;
 
 /// The variable in which a provider gets this host's entry of [`ClaimSpec::hosts`].
 pub const HOST_ID: &str = "HOST_ID";
@@ -161,10 +160,6 @@ impl DriverTable for ClaimSpec {
 
     fn enforcement(&self) -> Enforcement {
         Enforcement::Kernel
-    }
-
-    fn features(&self) -> u32 {
-        features::LEVEL_14_CLAIMS
     }
 
     fn print(&self, task: &mut TaskEntry) {

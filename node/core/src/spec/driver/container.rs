@@ -17,7 +17,6 @@ use crate::spec::file::TaskEntry;
 use crate::spec::file::read::{DEFAULT_HEALTH_FAILURES, DEFAULT_HEALTH_INTERVAL, DEFAULT_HEALTH_TIMEOUT};
 use crate::spec::validate::{SpecError, wrong};
 use crate::spec::{Check, Enforcement, HealthSpec, ServiceSpec, TaskSpec};
-use crate::state::features;
 pub use file::{AttachmentEntry, NetworksEntry};
 pub use links::{Link, LinkEntry};
 pub use networks::{Attachment, Subnet};
@@ -175,27 +174,6 @@ impl DriverTable for ContainerSpec {
         match self.options.pid_namespace {
             PidNamespace::Auto | PidNamespace::Task | PidNamespace::Nested => Enforcement::Kernel,
             PidNamespace::Engine => Enforcement::User,
-        }
-    }
-
-    fn features(&self) -> u32 {
-        let options = &self.options;
-        if !options.links.is_empty() {
-            features::LEVEL_19_LINKS
-        } else if !self.secret_env.is_empty()
-            || self.registry_login.is_some()
-            || self.ports.iter().any(|port| port.address == Some(HostAddress::Service))
-        {
-            features::LEVEL_15_CONTAINER_KEYS
-        } else if !options.networks.is_empty()
-            || options.name_key().is_some()
-            || options.pid_namespace != PidNamespace::Auto
-        {
-            features::LEVEL_13_CONTAINER_GROUPS
-        } else if *options == ContainerOptions::default() {
-            features::LEVEL_6_DRIVERS
-        } else {
-            features::LEVEL_12_CONTAINER_OPTIONS
         }
     }
 

@@ -14,7 +14,6 @@ use crate::id::SecretName;
 use crate::spec::file::TaskEntry;
 use crate::spec::validate::SpecError;
 use crate::spec::{Enforcement, Reload, SandboxSpec, delegate};
-use crate::state::features;
 pub(super) use check::check_variables;
 pub use check::{MAX_EXEC_BYTES, STOP_SIGNALS};
 
@@ -64,27 +63,6 @@ impl DriverTable for ExecSpec {
 
     fn enforcement(&self) -> Enforcement {
         Enforcement::Kernel
-    }
-
-    fn features(&self) -> u32 {
-        let is_plain = self.kill_mode == KillMode::All
-            && self.env_files.is_empty()
-            && self.umask.is_none()
-            && !self.low_ports
-            && self.runtime_directory.is_none()
-            && self.state_directory.is_none()
-            && self.limits.memory_max_bytes.is_none()
-            && self.limits.cpu_max_percent.is_none()
-            && self.reload.is_none();
-        if self.sandbox.is_some() {
-            features::LEVEL_13_SANDBOX
-        } else if !is_plain {
-            features::LEVEL_4_TASK_OPTIONS
-        } else if self.clean_up.is_some() {
-            features::LEVEL_3_STRICT_APPLY
-        } else {
-            features::LOWEST
-        }
     }
 
     fn print(&self, task: &mut TaskEntry) {

@@ -8,7 +8,6 @@ use crate::spec::file::read::{DEFAULT_HEALTH_FAILURES, DEFAULT_HEALTH_INTERVAL, 
 use crate::spec::mount::Mount;
 use crate::spec::validate::{MAX_DURATION, SpecError};
 use crate::spec::{Check, Enforcement, HealthSpec};
-use crate::state::features;
 
 /// A file system that a holder task keeps mounted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,10 +112,6 @@ impl DriverTable for HeldMount {
 
     fn enforcement(&self) -> Enforcement {
         self.mount.enforcement()
-    }
-
-    fn features(&self) -> u32 {
-        features::LEVEL_6_DRIVERS
     }
 
     fn print(&self, _task: &mut TaskEntry) {}

@@ -17,7 +17,6 @@ use crate::spec::file::read::{
 use crate::spec::file::table::table;
 use crate::spec::validate::{MAX_DURATION, SpecError, wrong};
 use crate::spec::{Check, Enforcement, HealthSpec, HostPath, Mode, Reload, Restart, TaskSpec, delegate};
-use crate::state::features;
 
 /// The directory of the resource agents, with a subdirectory for each provider.
 const AGENTS: &str = "/usr/lib/ocf/resource.d";
@@ -119,14 +118,6 @@ impl DriverTable for OcfSpec {
 
     fn enforcement(&self) -> Enforcement {
         Enforcement::Kernel
-    }
-
-    fn features(&self) -> u32 {
-        if self.monitor_timeout.is_some() {
-            features::LEVEL_13_MONITOR_TIMEOUT
-        } else {
-            features::LEVEL_6_DRIVERS
-        }
     }
 
     fn print(&self, task: &mut TaskEntry) {

@@ -20,7 +20,6 @@ use crate::spec::file::TaskEntry;
 use crate::spec::replication::check_data_path;
 use crate::spec::validate::{MAX_PATH_BYTES, SpecError, wrong};
 use crate::spec::{Enforcement, HostPath};
-use crate::state::features;
 
 /// PostgreSQL's usual port.
 pub const DEFAULT_PORT: u16 = 5432;
@@ -232,29 +231,6 @@ impl DriverTable for PostgresSpec {
 
     fn enforcement(&self) -> Enforcement {
         Enforcement::Kernel
-    }
-
-    fn features(&self) -> u32 {
-        let addresses = self.settings.parameters.get(LISTEN_ADDRESSES);
-        let has_derived = self.settings.hba.iter().chain(addresses).any(|value| value == DERIVED);
-        if has_derived
-            || self.tls_authority.is_some()
-            || !self.settings.extensions.is_empty()
-            || !self.settings.owners.is_empty()
-        {
-            return features::LEVEL_19_SHORT_FILES;
-        }
-        if !self.alternate_passwords.is_empty() {
-            return features::LEVEL_18_DATABASE_WATCH;
-        }
-        if !self.databases.is_empty() {
-            return features::LEVEL_15_DATABASES;
-        }
-        if self.has_storage_keys() {
-            features::LEVEL_14_POSTGRES_STORAGE
-        } else {
-            features::LEVEL_10_PROMOTABLE
-        }
     }
 
     fn print(&self, task: &mut TaskEntry) {

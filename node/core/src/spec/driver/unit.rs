@@ -10,7 +10,6 @@ use crate::spec::file::read::{
 use crate::spec::file::table::table;
 use crate::spec::validate::{MAX_DURATION, SpecError, wrong};
 use crate::spec::{Check, Enforcement, HealthSpec, HostPath, Reload, delegate};
-use crate::state::features;
 
 const ENDING: &str = ".service";
 /// systemd's limit on the length of a unit name.
@@ -119,10 +118,6 @@ impl DriverTable for UnitSpec {
 
     fn enforcement(&self) -> Enforcement {
         Enforcement::Kernel
-    }
-
-    fn features(&self) -> u32 {
-        if self.sandbox { features::LEVEL_6_DRIVERS } else { features::LEVEL_13_SANDBOX }
     }
 
     fn print(&self, task: &mut TaskEntry) {

@@ -9,7 +9,6 @@ use crate::spec::file::read::missing;
 use crate::spec::file::table::table;
 use crate::spec::validate::{SpecError, wrong};
 use crate::spec::{Enforcement, HealthSpec, HostPath, Mode, Restart, TaskSpec};
-use crate::state::features;
 
 /// The maximum length of an interface name.
 const MAX_INTERFACE_BYTES: usize = 15;
@@ -169,14 +168,6 @@ impl DriverTable for VipSpec {
 
     fn enforcement(&self) -> Enforcement {
         Enforcement::Kernel
-    }
-
-    fn features(&self) -> u32 {
-        if !self.announce {
-            return features::LEVEL_14_CLAIMS;
-        }
-        let has_new_keys = self.prefix_length.is_some() || self.gateway.is_some() || !self.conflict_check;
-        if has_new_keys { features::LEVEL_8_VIP_CHECKS } else { features::LEVEL_6_DRIVERS }
     }
 
     fn print(&self, task: &mut TaskEntry) {

@@ -16,12 +16,10 @@ use crate::spec::backup::{BackupEntry, BackupSettingsEntry};
 use crate::spec::driver::container::Ulimit;
 use crate::spec::driver::container::file::{AttachmentEntry, NetworksEntry};
 use crate::spec::driver::postgres::{TlsEntry, TlsKey};
+use crate::spec::duration::PATTERN as DURATION;
 use crate::spec::duration::{Time, TimeRange};
 use crate::spec::selector::Requirement;
 use crate::spec::shorthand::variables::VariableEntry;
-
-/// A duration: integers with units, the longest unit first.
-const DURATION: &str = "([0-9]+d)?([0-9]+h)?([0-9]+m)?([0-9]+s)?([0-9]+ms)?";
 
 /// The top-level key with which a file can name its schema for an editor. `musterctl` ignores it.
 pub const SCHEMA_KEY: &str = "$schema";

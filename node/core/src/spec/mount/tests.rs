@@ -1,7 +1,6 @@
 use super::*;
 use crate::spec::file::ServiceFile;
 use crate::spec::lint;
-use crate::state::features;
 
 const DATABASE: &str = "[[service]]\nname = 'db'\nenforcement = 'user'\n[[service.task]]\nname = 'prepare'\nonce = true\n\
     [service.task.exec]\ncommand = ['/bin/a']\n[[service.task]]\nname = 'server'\nmounts = [{ device = '/dev/sdb1', \
@@ -28,7 +27,7 @@ fn a_file_system_is_mounted_before_the_first_task_that_uses_it() {
         "/dev/sdb1 is in use on the host: it is already mounted, or is part of another device"
     );
     assert!(run.tasks[3].needs.is_empty());
-    assert_eq!((spec.features(), lint::errors(&spec)), (features::LEVEL_6_DRIVERS, Ok(())));
+    assert_eq!(lint::errors(&spec), Ok(()));
     let plain = Arc::new(ServiceSpec { tasks: spec.tasks[..1].to_vec(), ..ServiceSpec::clone(&spec) });
     assert!(Arc::ptr_eq(&with_holders(&plain), &plain));
 }
@@ -135,7 +134,6 @@ fn a_volume_on_a_mount_of_its_container_is_not_probed_on_the_host() {
     let container = "container]\nimage = 'redis:7'\nvolumes = ['/srv/db/main:/data', '/srv/dbx:/more']";
     let text = DATABASE.replace("exec]\ncommand = ['/bin/b']", container);
     let spec = read(&text).unwrap();
-    assert_eq!(spec.features(), features::LEVEL_7_CONTAINER_MOUNTS);
     assert_eq!(spec.tasks[1].all_needs(), [HostPath::Exists("/srv/dbx".to_owned())].into());
     assert!(read(&text.replace("'/srv/db'", "'/srv/d:b'")).unwrap_err().contains("treat the ':'"));
 }

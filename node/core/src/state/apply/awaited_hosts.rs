@@ -8,13 +8,14 @@ use crate::command::Observation;
 use crate::event::Event;
 use crate::id::SlotId;
 use crate::spec::OnQuorumLoss;
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::state::slot::{InstanceState, Placement};
 use crate::state::task_update::UpdateStage;
-use crate::state::{State, features};
 
 impl State {
     pub(super) fn await_hosts(&mut self) -> Applied {
-        self.require_features(features::LEVEL_14_AWAITED_HOSTS)?;
+        self.require_rules(Rules::V0_3)?;
 
         let hosts: Vec<_> = self.live_sessions().map(|session| session.node).collect();
         self.awaited_hosts.extend(hosts);

@@ -10,6 +10,7 @@ use crate::id::{CertificateId, NodeId, UserName};
 use crate::refusal::Refusal;
 use crate::state::State;
 use crate::state::bearer::BearerKind;
+use crate::state::rules::Rules;
 use crate::state::trust::{Authority, Certificates, User};
 use crate::time::Timestamp;
 
@@ -119,7 +120,7 @@ impl State {
         let here = self.here();
         let ends = self.end_of_node_certificate();
         // While all clocks are behind, a renewal must not produce a certificate that has expired when they return.
-        let never_shortens = self.has_features(crate::state::features::LEVEL_8_CLOCK_CORRECTION);
+        let never_shortens = self.has_rules(Rules::Recovered);
         self.edit_node(node, |node| {
             node.certificates.newest = here;
             node.certificates.ends = if never_shortens { ends.max(node.certificates.ends) } else { ends };

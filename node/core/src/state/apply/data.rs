@@ -12,8 +12,9 @@ use crate::problem::MAX_MESSAGE_BYTES;
 use crate::promotion::ReplicaSet;
 use crate::refusal::Refusal;
 use crate::spec::{ServiceSpec, TaskSpec};
+use crate::state::rules::Rules;
 use crate::state::service::Service;
-use crate::state::{State, features, labels};
+use crate::state::{State, labels};
 
 /// The images and units of all versions that a service retains.
 fn declaring_sources(service: &Service) -> impl Iterator<Item = &str> {
@@ -36,7 +37,7 @@ impl State {
 
     /// Changes the record of a service. It is stored only while it has any content.
     fn edit_data_record(&mut self, name: &ServiceName, edit: impl FnOnce(&mut DataRecord)) {
-        if !self.has_features(features::LEVEL_20_DATA_RECORDS) {
+        if !self.has_rules(Rules::V0_7) {
             return;
         }
         let stored = self.data.services.get(name);
@@ -123,7 +124,7 @@ impl State {
 
     /// D1: binds an instance with local data to a node, unless `placement.require` is about to move it away.
     pub(super) fn bind_instance(&mut self, slot: &SlotId, node: NodeId, events: &mut Vec<Event>) {
-        if !self.has_features(features::LEVEL_20_DATA_RECORDS) {
+        if !self.has_rules(Rules::V0_7) {
             return;
         }
         let owner = self.data_owner(slot);
@@ -239,7 +240,7 @@ impl State {
     /// D2: records the data of a service that is about to be removed, or to end as a database. It has no placements.
     pub(super) fn remember_data(&mut self, name: &ServiceName, events: &mut Vec<Event>) {
         let Some(service) = self.services.get(name).cloned() else { return };
-        if !self.has_features(features::LEVEL_20_DATA_RECORDS) {
+        if !self.has_rules(Rules::V0_7) {
             return;
         }
         if !self.leaves_data(name) {

@@ -10,10 +10,11 @@ use crate::event::{Event, EventKind};
 use crate::id::{NodeId, SessionId, SlotId};
 use crate::refusal::Refusal;
 use crate::spec::OnQuorumLoss;
+use crate::state::State;
 use crate::state::node::LostCause;
+use crate::state::rules::Rules;
 use crate::state::session::{Contact, DeferredClose};
 use crate::state::slot::{InstanceState, Placement, Slot};
-use crate::state::{State, features};
 use crate::time::Timestamp;
 
 impl State {
@@ -94,7 +95,7 @@ impl State {
 
     /// Whether an earlier entry has reported that the only copy of a database was lost with this node.
     pub(super) fn is_loss_reported(&self, slot: &SlotId, node: NodeId) -> bool {
-        self.has_features(features::LEVEL_16_DEFERRED_CLOSE)
+        self.has_rules(Rules::V0_5)
             && !self.is_live(node)
             && self.failovers.open.get(slot).is_some_and(|record| record.revision < self.revision)
     }

@@ -9,9 +9,10 @@ use crate::id::{NodeId, Revision, ServiceName, SessionId, SlotId};
 use crate::plan::Target;
 use crate::refusal::Refusal;
 use crate::spec::Mode;
+use crate::state::State;
 use crate::state::failover::{DrillCommand, FailoverCause, FailoverRecord, STABLE_AFTER};
+use crate::state::rules::Rules;
 use crate::state::slot::{InstanceState, Phase, Placement, Slot};
-use crate::state::{State, features};
 use crate::time::Timestamp;
 
 /// The circumstances under which a failover begins.
@@ -77,7 +78,7 @@ impl State {
     }
 
     fn open_record_of(&mut self, slot: &SlotId, from: NodeId, outage: Outage) {
-        if !self.has_features(features::LEVEL_9_FAILOVER_RECORDS) || !self.wants(slot) {
+        if !self.has_rules(Rules::Recovered) || !self.wants(slot) {
             return;
         }
         let Some(service) = self.services.get(&slot.service) else { return };
@@ -164,7 +165,7 @@ impl State {
 
         let placed_at = placement.since;
         let running_since = placement.observed.since;
-        let must_stay_up = self.has_features(features::LEVEL_14_STABLE_RECOVERIES) && self.has_crashed(seen);
+        let must_stay_up = self.has_rules(Rules::V0_3) && self.has_crashed(seen);
         let to = self.node_name(seen.node);
         let now = self.now;
         let Some(record) = self.open_record(&seen.slot) else { return };

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use crate::id::{Revision, ServiceName, SlotId};
 use crate::spec::{HostPath, Mode, ServiceSpec};
 use crate::state::image::Version;
+use crate::state::rules::Rules;
 use crate::state::service::Service;
 use crate::state::slot::{Placement, Slot};
-use crate::state::{State, features, labels};
+use crate::state::{State, labels};
 
 impl State {
     /// The previous version, if an instance that is placed in this slot now has to run it.
@@ -65,12 +66,12 @@ impl State {
     /// Whether the current version has a further volume, which its hosts must first allocate.
     fn adds_volume(&self, service: &Service, old: Version<'_>) -> bool {
         let is_growing = !old.spec.volumes.is_empty() && service.spec.volumes.len() > old.spec.volumes.len();
-        is_growing && self.has_features(features::LEVEL_19_ADDED_VOLUMES)
+        is_growing && self.has_rules(Rules::V0_6)
     }
 
     /// The revision that the rollout of `spec` falls back to. Call it before `spec` replaces the service's spec.
     pub(super) fn fallback_before(&self, spec: &ServiceSpec) -> Option<Revision> {
-        if !self.has_features(features::LEVEL_8_SAFE_ROLLOUTS) {
+        if !self.has_rules(Rules::Recovered) {
             return None;
         }
         let service = self.services.get(&spec.name)?;
@@ -108,7 +109,7 @@ impl State {
             Mode::Everywhere => u32::try_from(self.slots_of(name).count()).unwrap_or(u32::MAX),
         };
         let old = service.former_version(made);
-        let awaits_images = self.has_features(features::LEVEL_16_IMAGE_FALLBACK)
+        let awaits_images = self.has_rules(Rules::V0_5)
             && service.job.is_none()
             && old.is_some_and(|old| self.needs_new_images(service, old) || self.adds_volume(service, old));
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return };
@@ -136,7 +137,7 @@ impl State {
     /// Forgets the failure that was just recorded if the slot runs another version next. It would keep that version off the host
     /// where it ran before, and could put it next to another instance that holds the same port.
     pub(super) fn forget_failure_of_other_version(&mut self, slot: &SlotId, failed: &Placement) {
-        if !self.has_features(features::LEVEL_8_SAFE_ROLLOUTS) {
+        if !self.has_rules(Rules::Recovered) {
             return;
         }
         let Some(service) = self.services.get(&slot.service) else { return };

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use crate::event::Event;
 use crate::id::{Revision, ServiceName};
 use crate::spec::ServiceSpec;
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::state::service::Service;
 use crate::state::slot::{InstanceState, Phase};
-use crate::state::{State, features};
 
 impl State {
     /// Whether new versions of other services follow the updates of this one. A database has no version that they share.
     pub(super) fn may_lead(&self, name: &ServiceName) -> bool {
         let is_application = |service: &Service| service.job.is_none() && !service.spec.mode.is_promotable();
-        self.has_features(features::LEVEL_19_PROVEN_UPDATES)
-            && self.services.get(name).is_some_and(|it| is_application(it))
+        self.has_rules(Rules::V0_6) && self.services.get(name).is_some_and(|it| is_application(it))
     }
 
     /// Makes a new version wait for the unfinished updates of the services in its `placement.after`. A new service has no

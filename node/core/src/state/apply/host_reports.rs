@@ -8,7 +8,8 @@ use crate::id::NodeId;
 use crate::probe::{Outcome, Probe, kind};
 use crate::problem::{HostReport, MAX_PROBLEMS, Problem};
 use crate::refusal::Refusal;
-use crate::state::{State, features};
+use crate::state::State;
+use crate::state::rules::Rules;
 
 impl State {
     pub(super) fn report_host(
@@ -18,18 +19,18 @@ impl State {
         events: &mut Vec<Event>,
     ) -> Applied {
         let mut report = HostReport::clone(report);
-        if !self.has_features(features::LEVEL_14_SAFE_OPERATIONS) {
+        if !self.has_rules(Rules::V0_3) {
             // Older agents do not decode these fields, so they must not affect the limits either.
             report.slow_voters.clear();
             report.ingress = None;
         }
-        if !self.has_features(features::LEVEL_15_PROBES) {
+        if !self.has_rules(Rules::V0_4) {
             report.probes.clear();
         }
-        if !self.has_features(features::LEVEL_16_FAILING_INSTANCES) {
+        if !self.has_rules(Rules::V0_5) {
             report.failing_instances.clear();
         }
-        if !self.has_features(features::LEVEL_19_PROVEN_UPDATES) {
+        if !self.has_rules(Rules::V0_6) {
             report.trials.clear();
         }
         if !report.is_within_limits() {
@@ -39,7 +40,7 @@ impl State {
             });
         }
         // Older agents do not store the links.
-        if !self.has_features(features::LEVEL_9_LINK_REPORTS) {
+        if !self.has_rules(Rules::Recovered) {
             report.down_links = None;
         }
 

@@ -9,9 +9,10 @@ use crate::event::Event;
 use crate::id::{Revision, ServiceName, TaskName};
 use crate::refusal::Refusal;
 use crate::spec::{Driver, Mode, ServiceSpec, TaskSpec};
+use crate::state::State;
 use crate::state::image::{ImageCommand, repository_of};
+use crate::state::rules::Rules;
 use crate::state::service::Service;
-use crate::state::{State, features};
 
 impl State {
     pub(super) fn change_image(
@@ -23,7 +24,7 @@ impl State {
         match command {
             ImageCommand::Set { image, task, is_scoped } => {
                 let service = self.existing_service(name)?;
-                let has_list = self.has_features(features::LEVEL_15_ALLOWED_SETTINGS);
+                let has_list = self.has_rules(Rules::V0_4);
                 let host_access = |task: &TaskSpec| match (*is_scoped, has_list) {
                     (false, _) => None,
                     (true, false) => confinement::known_host_access(task.driver.as_container()?),

@@ -7,8 +7,9 @@ use crate::event::{Event, EventKind};
 use crate::id::{NodeId, Revision, ServiceName};
 use crate::spec::driver::container::Pull;
 use crate::spec::{HostPath, ServiceSpec};
+use crate::state::State;
 use crate::state::image::{Pins, is_pinnable, resolution};
-use crate::state::{State, features};
+use crate::state::rules::Rules;
 
 impl State {
     /// Pins the digests in a host's report, and returns the entries to store. `None`: the report has no digests.
@@ -19,9 +20,7 @@ impl State {
         looked: Revision,
         events: &mut Vec<Event>,
     ) -> Option<BTreeSet<HostPath>> {
-        if !self.has_features(features::LEVEL_8_SAFE_ROLLOUTS)
-            || report.iter().all(|e| resolution(e).is_none())
-        {
+        if !self.has_rules(Rules::Recovered) || report.iter().all(|e| resolution(e).is_none()) {
             return None;
         }
         let mut missing = BTreeSet::new();
@@ -47,7 +46,7 @@ impl State {
             service.declared <= looked
                 && containers.any(|container| self.accepts_pin(host, service, container))
         });
-        let resolved = self.has_features(features::LEVEL_16_IMAGE_FALLBACK).then_some(self.revision);
+        let resolved = self.has_rules(Rules::V0_5).then_some(self.revision);
         for name in unpinned.map(|(name, _)| name.clone()).collect::<Vec<ServiceName>>() {
             if let Some(service) = self.services.get_mut(&name).map(Arc::make_mut) {
                 service.pins.insert(image.to_owned(), digest.to_owned());

@@ -10,14 +10,15 @@ use crate::event::{Event, EventKind};
 use crate::id::{Revision, SecretName};
 use crate::refusal::Refusal;
 use crate::spec::route::{CertificateSource, Host};
+use crate::state::State;
 use crate::state::ingress::orders::MAX_RETRY_AFTER;
 use crate::state::ingress::settings::is_staging;
 use crate::state::ingress::{
     Account, CaAction, IngressCommand, IngressRecord, IngressSettings, Issued, MAX_ROUTES, MAX_TEXT_BYTES,
     ManagedHost, OrderFailure, PutIngressSecret,
 };
+use crate::state::rules::Rules;
 use crate::state::secret::Secret;
-use crate::state::{State, features};
 use crate::time::Timestamp;
 
 /// The maximum number of managed hosts, including those whose route was removed.
@@ -74,7 +75,7 @@ impl State {
 
     /// A suggestion ends the pause after an issuance, but not the backoff after a failure.
     fn suggest_renewal(&mut self, host: &Host, order: Revision, at: Timestamp) -> Effect {
-        let may_end_pause = self.has_features(features::LEVEL_15_CERTIFICATES);
+        let may_end_pause = self.has_rules(Rules::V0_4);
         self.change_host(host, |managed| {
             if let Some(issued) = managed.certificate.as_mut().filter(|issued| issued.order == order) {
                 issued.suggested_renewal = Some(at);
@@ -115,7 +116,7 @@ impl State {
             || settings.dns_domains != known.dns_domains
             || !settings.secrets().eq(known.secrets());
         // A renewal was requested from the previous CA, and must not replace a certificate with one of this CA.
-        let ends_requests = is_other_ca && self.has_features(features::LEVEL_15_CERTIFICATES);
+        let ends_requests = is_other_ca && self.has_rules(Rules::V0_4);
         for host in self.ingress.hosts.clone().keys() {
             self.change_host(host, |managed| {
                 managed.is_renewal_requested &= !ends_requests;
@@ -126,7 +127,7 @@ impl State {
             });
         }
         // The addresses of sites follow the ingress nodes (I14).
-        let moves = settings.require != known.require && self.has_features(features::LEVEL_15_PROBES);
+        let moves = settings.require != known.require && self.has_rules(Rules::V0_4);
         self.ingress.settings = Arc::new(settings);
         let keys: std::collections::BTreeSet<&str> = pairs.iter().map(|(key, _)| key.as_str()).collect();
         let message = format!("ingress settings were changed: {}", Vec::from_iter(keys).join(", "));
@@ -204,7 +205,7 @@ impl State {
             )));
         }
         self.check_orders().map_err(|why| refuse(why.to_string()))?;
-        if self.has_features(features::LEVEL_15_CERTIFICATES)
+        if self.has_rules(Rules::V0_4)
             && is_staging(self.ingress.settings.directory())
             && self.trusted_certificate(host).is_some_and(|issued| self.now < issued.not_after)
         {
@@ -279,7 +280,7 @@ impl State {
             return Ok(false);
         }
         let next_order = self.now.plus(issued.pause());
-        let may_end_pause = self.has_features(features::LEVEL_15_CERTIFICATES);
+        let may_end_pause = self.has_rules(Rules::V0_4);
         let was_due_in_pause = |old: &Issued| old.renewal() < old.not_before.plus(old.pause());
         self.change_host(host, |managed| {
             let is_pause_firm = may_end_pause && managed.certificate.as_ref().is_some_and(was_due_in_pause);

@@ -11,11 +11,12 @@ use crate::id::{Revision, ServiceName};
 use crate::refusal::Refusal;
 use crate::spec::job::Overlap;
 use crate::spec::{Mode, ServiceSpec};
+use crate::state::State;
 use crate::state::job::{
     Cursor, Firing, HistoryEntry, Job, JobCommand, MAX_QUEUED_RUNS, Run, RunOutcome, RunResult, SkipReason,
     Tick, TickRange,
 };
-use crate::state::{State, features};
+use crate::state::rules::Rules;
 use crate::time::Timestamp;
 
 impl State {
@@ -183,7 +184,7 @@ impl State {
 
     /// Cancels the unfinished runs in favour of the run `by`.
     fn replace_runs(&mut self, name: &ServiceName, by: Revision, events: &mut Vec<Event>) {
-        let is_recorded = self.has_features(features::LEVEL_15_PROBES)
+        let is_recorded = self.has_rules(Rules::V0_4)
             && self.job(name).and_then(Job::current).is_some_and(|run| run.cancelled.is_none());
         self.cancel_runs(name, None, &Run::replacement_reason(by), events);
         // Only a placed run remains in the queue.

@@ -4,10 +4,11 @@ use crate::event::Event;
 use crate::id::{NodeId, ServiceName, SlotId};
 use crate::scheduler::{Fit, Occupancy};
 use crate::spec::{HostPath, Mode};
+use crate::state::State;
 use crate::state::node::Node;
+use crate::state::rules::Rules;
 use crate::state::service::Service;
 use crate::state::slot::Placement;
-use crate::state::{State, features};
 
 impl State {
     /// Re-evaluates the rollouts that depend on host requirements. Returns whether there are any.
@@ -32,7 +33,7 @@ impl State {
         if !service.wanted || service.is_paused() {
             return;
         }
-        if !self.has_features(features::LEVEL_5_HOST_PROBES) || !self.checks_hosts_for(&service.spec) {
+        if !self.has_rules(Rules::V0_1B) || !self.checks_hosts_for(&service.spec) {
             return;
         }
 

@@ -9,6 +9,7 @@ use crate::state::features;
 use crate::state::labels::check_labels;
 use crate::state::node::{Lost, LostCause, Node};
 use crate::state::restore::OldHostStatus;
+use crate::state::rules::Rules;
 use crate::state::trust::Certificates;
 use crate::state::{Cluster, State};
 use crate::time::Timing;
@@ -30,9 +31,8 @@ impl State {
             created: self.now,
         });
         // Lower levels were never active: a state that starts with one equals that of a version without feature levels.
-        self.features = Some(bootstrap.node.features.1)
-            .filter(|level| *level >= features::LEVEL_3_STRICT_APPLY)
-            .unwrap_or(0);
+        self.features =
+            Some(bootstrap.node.features.1).filter(|level| *level >= Rules::V0_1B.level()).unwrap_or(0);
         events.push(self.event(EventKind::ClusterCreated, format!("cluster {} was created", bootstrap.name)));
         self.insert_node(NodeId(1), bootstrap.node_name.clone(), Role::Auto, bootstrap.node.clone(), events);
         Ok(Effect::TOPOLOGY.with(ReplyValue::Node(NodeId(1))))
@@ -110,7 +110,7 @@ impl State {
         if node.session.is_some() {
             return Err(Refusal::NodeAlive(name));
         }
-        if self.has_features(features::LEVEL_14_SAFE_OPERATIONS) {
+        if self.has_rules(Rules::V0_3) {
             self.check_no_holds(node)?;
         }
         if !host_is_off {
@@ -189,7 +189,7 @@ impl State {
                     Some(value) => node.labels.insert(key.clone(), value.clone()),
                     None => node.labels.remove(key),
                 };
-                if value.is_some() && self.has_features(features::LEVEL_3_STRICT_APPLY) {
+                if value.is_some() && self.has_rules(Rules::V0_1B) {
                     check_labels(&node.labels)?;
                 }
                 (EventKind::NodeChanged, format!("label {key} = {}", value.as_deref().unwrap_or("(none)")))
@@ -226,7 +226,7 @@ impl State {
         let held = self.fencing.holds.iter().filter(|(_, hold)| hold.node == node.id).map(|(slot, _)| slot);
         let left: Vec<String> =
             self.placements_on(node.id).map(|(slot, _)| slot).chain(held).map(ToString::to_string).collect();
-        if left.is_empty() || !self.has_features(features::LEVEL_3_STRICT_APPLY) {
+        if left.is_empty() || !self.has_rules(Rules::V0_1B) {
             return Ok(());
         }
         Err(Refusal::MayStillRun { node: node.name.clone(), instances: left.join(", ") })
@@ -235,7 +235,7 @@ impl State {
     /// An agent that does not support the active feature level would derive a different state from the same log.
     fn check_description(&self, node: &NodeName, description: &NodeDescription) -> Result<(), Refusal> {
         let spoken = description.features.1;
-        if self.has_features(features::LEVEL_3_STRICT_APPLY) {
+        if self.has_rules(Rules::V0_1B) {
             check_labels(&description.labels)?;
         }
         if spoken >= self.features {
@@ -248,7 +248,7 @@ impl State {
     ///
     /// # Errors
     /// [`Refusal::AgentTooOld`] names one that does not.
-    pub fn check_supported(&self, needed: u32) -> Result<(), Refusal> {
+    pub(in crate::state) fn check_supported(&self, needed: u32) -> Result<(), Refusal> {
         let is_older = |node: &&Node| node.description.features.1.max(features::LOWEST) < needed;
         let Some(node) = self.nodes.values().find(is_older) else {
             return Ok(());
@@ -261,7 +261,19 @@ impl State {
             return Ok(Effect::NONE);
         }
         self.check_supported(to)?;
-        if !self.has_features(features::LEVEL_3_STRICT_APPLY) {
+        Ok(self.activate_level(to, events))
+    }
+
+    /// Ignores the nodes only below the level of 0.6.0. That level must not advance with later releases, because logs have this command.
+    pub(super) fn force_raise(&mut self, to: u32, events: &mut Vec<Event>) -> Applied {
+        if to <= self.features || self.has_rules(Rules::V0_6) {
+            return self.raise_features(to, events);
+        }
+        Ok(self.activate_level(to, events))
+    }
+
+    fn activate_level(&mut self, to: u32, events: &mut Vec<Event>) -> Effect {
+        if !self.has_rules(Rules::V0_1B) {
             // The rule must already be active while the affected nodes are determined.
             self.features = to;
             for (node, label, value) in self.vouch_for_labels() {
@@ -275,17 +287,15 @@ impl State {
         // Clean up the state left by older feature levels.
         self.finish_removals(events);
         self.resolve_earlier_failures();
-        if to >= features::LEVEL_20_DATA_RECORDS {
+        if to >= Rules::V0_7.level() {
             for name in self.services.clone().keys() {
                 self.confirm_commits_by_default(name, events);
                 self.bind_placed_instances(name, events);
             }
         }
-        let message = format!(
-            "all agents support feature level {to}, which is now active: older agents can no longer join"
-        );
+        let message = format!("feature level {to} is now active: older agents can no longer join");
         events.push(self.event(EventKind::FeaturesRaised, message).with("level", to));
-        Ok(Effect::TOPOLOGY)
+        Effect::TOPOLOGY
     }
 
     pub(super) fn set_timing(&mut self, timing: Timing, events: &mut Vec<Event>) -> Applied {

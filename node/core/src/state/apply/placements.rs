@@ -15,9 +15,10 @@ use crate::reason::Reason;
 use crate::refusal::Refusal;
 use crate::scheduler::{Fit, Occupancy};
 use crate::spec::{Fence, Mode, ServiceSpec};
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::state::session::{Contact, Session};
 use crate::state::slot::{InstanceState, Observed, Phase, Placement, Slot};
-use crate::state::{State, features};
 
 /// The result of validating a plan step.
 type StepResult = Result<(), Reason>;
@@ -51,7 +52,7 @@ impl State {
     /// Computes the occupancy of all the plan's target nodes in a single pass.
     fn occupancy_of_targets(&self, plan: &Plan, target_of: fn(&ActionKind) -> Option<Target>) -> Occupancy {
         // Below this level, `check_fit` reads no occupancy.
-        if !self.has_features(features::LEVEL_3_STRICT_APPLY) {
+        if !self.has_rules(Rules::V0_1B) {
             return Occupancy::default();
         }
 
@@ -122,7 +123,7 @@ impl State {
         self.check_assignment(slot, target)?;
 
         // A restart in place adds no load to the node.
-        if target.node != from && self.has_features(features::LEVEL_3_STRICT_APPLY) {
+        if target.node != from && self.has_rules(Rules::V0_1B) {
             let occupancy =
                 Occupancy::of(self, self.nodes.get(&target.node), |service| *service == slot.service);
             self.check_fit(slot, target, Some(from), &occupancy)?;
@@ -141,7 +142,7 @@ impl State {
         left: Option<NodeId>,
         occupancy: &Occupancy,
     ) -> StepResult {
-        if !self.has_features(features::LEVEL_3_STRICT_APPLY) {
+        if !self.has_rules(Rules::V0_1B) {
             return Ok(());
         }
 
@@ -257,7 +258,7 @@ impl State {
 
     /// Returns the revision that identifies the service spec that a new instance runs.
     fn current_spec_revision(&self, service: &ServiceName) -> Revision {
-        if !self.has_features(features::LEVEL_4_TASK_OPTIONS) {
+        if !self.has_rules(Rules::V0_1B) {
             return Revision(0);
         }
         self.services.get(service).map_or(Revision(0), |service| service.made())
@@ -266,7 +267,7 @@ impl State {
     /// The instance that a new placement in this slot replaces. That is still the old one if a replacement moves during its trial.
     fn replaced_in(&self, slot: &SlotId) -> Option<&Placement> {
         let entry = self.slots.get(slot)?;
-        if !self.has_features(features::LEVEL_19_PROVEN_UPDATES) {
+        if !self.has_rules(Rules::V0_6) {
             return entry.current();
         }
         let oldest_active = entry.placements.iter().find(|placement| placement.phase == Phase::Active);

@@ -15,9 +15,10 @@ use crate::promotion::{
 };
 use crate::refusal::Refusal;
 use crate::spec::{PostgresSpec, ServiceSpec};
+use crate::state::State;
 use crate::state::failover::FailoverCause;
 use crate::state::replica_sets::{MAX_REPLICA_SETS, PromotionCommand};
-use crate::state::{State, features};
+use crate::state::rules::Rules;
 
 /// One change can enable another, such as a new member that changes the context. Longer chains end at the next entry.
 const MAX_ROUNDS: usize = 4;
@@ -156,13 +157,13 @@ impl State {
     /// A report without the fields of feature levels from 16 on that are not active.
     fn storable_report(&self, report: &Report) -> Report {
         let mut report = report.clone();
-        if !self.has_features(features::LEVEL_16_LOG_BOUNDS) {
+        if !self.has_rules(Rules::V0_5) {
             report.log_bound = None;
         }
-        if !self.has_features(features::LEVEL_17_REPOSITORY) {
+        if !self.has_rules(Rules::V0_5) {
             report.archive = None;
         }
-        if !self.has_features(features::LEVEL_19_SAFE_RELEASES) {
+        if !self.has_rules(Rules::V0_6) {
             report.declared_roles = None;
             report.former_role = None;
         }
@@ -232,7 +233,7 @@ impl State {
                 let member = member_on(node)?;
                 let change = set.request_promotion(context, member, accept_loss)?;
                 if matches!(change, Some(Change::Promoted { may_lose_writes: true, .. }))
-                    && self.has_features(features::LEVEL_20_DATA_RECORDS)
+                    && self.has_rules(Rules::V0_7)
                 {
                     set.accepted_loss = set.timeline;
                 }
@@ -295,7 +296,7 @@ impl State {
 
     /// P13: notifies the restored sets of the instances that hosts have reported as unknown, before those are stopped.
     pub(super) fn note_unrecorded_instances(&mut self) {
-        if !self.has_features(features::LEVEL_14_VERIFIED_POSITIONS) {
+        if !self.has_rules(Rules::V0_3) {
             return;
         }
 

@@ -157,12 +157,12 @@ impl State {
         for id in self.nodes.clone().keys() {
             self.edit_node(*id, |node| {
                 let (_, highest_level) = &mut node.description.features;
-                *highest_level = features::LEVEL_9_BACKUPS.max(*highest_level);
+                *highest_level = features::HIGHEST.max(*highest_level);
                 node.boot = None;
                 node.report = Arc::default();
             });
         }
-        self.raise_features(features::LEVEL_9_BACKUPS, &mut Vec::new())?;
+        self.raise_features(features::HIGHEST, &mut Vec::new())?;
 
         self.stop_awaiting_hosts();
         for session in self.sessions.clone().keys() {

@@ -14,10 +14,11 @@ use crate::refusal::Refusal;
 use crate::spec::ServiceSpec;
 use crate::spec::driver::postgres::{alternate_role, extensions_marker};
 use crate::spec::release::{DEFAULT_TIMEOUT, job_name};
+use crate::state::State;
 use crate::state::job::{Job, Run, RunOutcome};
 use crate::state::release::ReleaseWait;
+use crate::state::rules::Rules;
 use crate::state::service::{Halt, Service};
-use crate::state::{State, features};
 use crate::time::Timestamp;
 
 /// The pause after a lost run. The lease ends its process, but PostgreSQL executes its statement for up to 17 s more.
@@ -111,7 +112,7 @@ impl State {
         let has_ended = service.progress.release.take_if(is_over).is_some();
 
         // Only the previous version ran during the wait. Its crashes must not delay the new one, which may correct them.
-        if has_ended && self.has_features(features::LEVEL_19_SAFE_RELEASES) {
+        if has_ended && self.has_rules(Rules::V0_6) {
             self.forget_failures(name);
         }
     }
@@ -276,13 +277,13 @@ impl State {
         if !service.progress.release.as_ref().is_some_and(is_due) || self.release_obstacle(name).is_some() {
             return;
         }
-        let job = if self.has_features(features::LEVEL_19_SAFE_RELEASES) {
+        let job = if self.has_rules(Rules::V0_6) {
             service.spec.with_ports(&service.spec.release_ports()).release_job()
         } else {
             service.spec.release_job()
         };
         let Some(mut spec) = job else { return };
-        if self.has_features(features::LEVEL_19_SAFE_RELEASES)
+        if self.has_rules(Rules::V0_6)
             && let Some(job) = &mut spec.job
         {
             job.timeout.get_or_insert(DEFAULT_TIMEOUT);
@@ -312,7 +313,7 @@ impl State {
     /// The reason why the release command of a service may not start now.
     #[must_use]
     pub fn release_obstacle(&self, name: &ServiceName) -> Option<String> {
-        let is_level_19 = self.has_features(features::LEVEL_19_SAFE_RELEASES);
+        let is_level_19 = self.has_rules(Rules::V0_6);
         let is_unready = |other: &&ServiceName| {
             self.is_preparing_databases(other) || (is_level_19 && self.would_fail_migration(other))
         };

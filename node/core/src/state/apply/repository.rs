@@ -15,9 +15,10 @@ use crate::repository::{
     JobKind, JobOutcome, JobReport, Location, PassedTest, Repository, RepositoryCommand,
 };
 use crate::spec::ServiceSpec;
+use crate::state::State;
 use crate::state::backup::{MAX_RESULT_BYTES, MAX_SCHEDULE_BYTES};
 use crate::state::job::RunOutcome;
-use crate::state::{State, features};
+use crate::state::rules::Rules;
 
 /// Shortens a text from a host to the length that the state stores, and removes control characters.
 fn stored(text: &str) -> String {
@@ -103,7 +104,7 @@ impl State {
     /// # Errors
     /// If they are invalid, or would replace a repository that is in use.
     pub fn check_repository(&self, location: &Location, recipient: &str) -> Result<(), Refusal> {
-        self.require_features(features::LEVEL_17_REPOSITORY)?;
+        self.require_rules(Rules::V0_5)?;
         location.store().map_err(|why| Refusal::InvalidSetting { object: "backup repository", why })?;
         if recipient.len() > MAX_SCHEDULE_BYTES {
             return Err(Refusal::Limit { resource: "bytes in a recipient", limit: MAX_SCHEDULE_BYTES });
@@ -264,7 +265,7 @@ impl State {
         let time = self.now;
         let has_gap = self.open_gap(service).is_some();
         // Up to version 0.5.0, the only problem is a failed expiry, and jobs report only its cause.
-        let subject = if self.has_features(features::LEVEL_19_SAFE_RESTORES) {
+        let subject = if self.has_rules(Rules::V0_6) {
             ""
         } else {
             "cannot delete expired backups; check that the store's key may delete: "
@@ -323,7 +324,7 @@ impl State {
 
     /// A4: refuses a second service with the same pgBackRest stanza. Services that share one already can still be changed.
     pub(super) fn check_stanzas(&self, new: &[ServiceSpec]) -> Result<(), Refusal> {
-        if !self.has_features(features::LEVEL_17_REPOSITORY) {
+        if !self.has_rules(Rules::V0_5) {
             return Ok(());
         }
 

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use crate::id::{NodeId, SlotId};
 use crate::spec::{HostPath, ServiceSpec};
-use crate::state::{State, features};
+use crate::state::State;
+use crate::state::rules::Rules;
 
 impl State {
     pub(super) fn resolve_failure(&mut self, id: &SlotId, node: NodeId) {
         let has_one = self.slots.get(id).is_some_and(|slot| slot.unresolved_failure(node).is_some());
         if has_one
-            && self.has_features(features::LEVEL_14_SAFE_PLACEMENT)
+            && self.has_rules(Rules::V0_3)
             && let Some(slot) = self.slots.get_mut(id)
         {
             slot.failures.iter_mut().filter(|f| f.node == node).for_each(|f| f.is_resolved = true);

@@ -7,14 +7,15 @@ use crate::event::{Event, EventKind};
 use crate::id::{Revision, ServiceName};
 use crate::refusal::Refusal;
 use crate::spec::ServiceSpec;
+use crate::state::State;
 use crate::state::image::Pins;
-use crate::state::{State, features};
+use crate::state::rules::Rules;
 
 impl State {
     /// Changes the number of instances without creating a new version of the spec.
     pub(super) fn declare_count(&mut self, spec: ServiceSpec) {
         let at = self.revision;
-        if !self.has_features(features::LEVEL_4_TASK_OPTIONS) {
+        if !self.has_rules(Rules::V0_1B) {
             return self.declare(spec, None);
         }
 
@@ -95,7 +96,7 @@ impl State {
         self.restore_pins(name, target.pins);
 
         let mut message = format!("service {name} was rolled back to its previous version");
-        if self.has_features(features::LEVEL_4_TASK_OPTIONS) {
+        if self.has_rules(Rules::V0_1B) {
             let service = self.existing_service_mut(name)?;
             // A rollback needs no approval.
             service.progress.approved = true;

@@ -1,6 +1,6 @@
 //! Updates a rollout when a new instance fails or an operator intervenes.
 //!
-//! Agents of different versions must agree, so nothing here happens before [`features::LEVEL_4_TASK_OPTIONS`] is active.
+//! Agents of different versions must agree, so nothing here happens before feature level 7 is active.
 
 use std::sync::Arc;
 
@@ -11,17 +11,18 @@ use crate::id::{NodeId, Revision, ServiceName, SlotId};
 use crate::problem::FailingInstance;
 use crate::refusal::Refusal;
 use crate::spec::{OnUpdateFailure, ServiceSpec};
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::state::service::{Former, Halt, Progress, Service};
 use crate::state::slot::Placement;
 use crate::state::trial::{Evidence, FailedInstance};
-use crate::state::{State, features};
 
 impl State {
     /// Marks a service's instances for a restart: those placed before `from`, or all. `leaves`: a new spec caused the rollout.
     pub(super) fn begin_rollout(&mut self, name: &ServiceName, from: Option<Revision>, leaves: bool) {
         let at = self.revision;
-        let remembers = self.has_features(features::LEVEL_4_TASK_OPTIONS);
-        let began = self.has_features(features::LEVEL_19_PROVEN_UPDATES).then_some(self.now);
+        let remembers = self.has_rules(Rules::V0_1B);
+        let began = self.has_rules(Rules::V0_6).then_some(self.now);
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return };
         let former = std::mem::replace(&mut service.rollout, from.unwrap_or(at));
         if remembers {
@@ -32,7 +33,7 @@ impl State {
     /// The placement revision of the oldest instance that already runs the tasks of `spec`, and so needs no restart. Also `None`
     /// if the version of a newer instance is unknown.
     pub(super) fn runs_since(&self, spec: &ServiceSpec) -> Option<Revision> {
-        if !self.has_features(features::LEVEL_5_HOST_PROBES) {
+        if !self.has_rules(Rules::V0_1B) {
             return None;
         }
         let service = self.services.get(&spec.name)?;
@@ -50,7 +51,7 @@ impl State {
     fn restart_of(&self, service: &Service, spec: &ServiceSpec) -> Revision {
         let left = service.former.iter().rfind(|former| former.spec.needs_rollout(&service.spec));
         let is_left = left.is_some_and(|left| !left.spec.needs_rollout(spec));
-        if is_left && self.has_features(features::LEVEL_5_HOST_PROBES) {
+        if is_left && self.has_rules(Rules::V0_1B) {
             service.progress.leaves.unwrap_or_default()
         } else {
             Revision::default()
@@ -60,7 +61,7 @@ impl State {
     /// Whether a new instance is on trial, so that its outcome decides whether the rollout continues. It is if it replaces an
     /// outdated instance, or fills a vacant slot (`None`) during a rollout.
     pub(super) fn is_trial(&self, service: &ServiceName, replaced: Option<&Placement>) -> bool {
-        if !self.has_features(features::LEVEL_4_TASK_OPTIONS) {
+        if !self.has_rules(Rules::V0_1B) {
             return false;
         }
         self.services.get(service).is_some_and(|service| match replaced {
@@ -78,7 +79,7 @@ impl State {
         why: &str,
         events: &mut Vec<Event>,
     ) -> bool {
-        if !self.has_features(features::LEVEL_4_TASK_OPTIONS) {
+        if !self.has_rules(Rules::V0_1B) {
             return false;
         }
         let name = &slot.service;
@@ -92,7 +93,7 @@ impl State {
         let why = format!("{slot} on {}: {why}", self.name_of(failed.node));
         if is_paused {
             // The rollout may be paused only because hosts lack a requirement. A faulty spec is still reverted.
-            let takes_back = wants_back && self.has_features(features::LEVEL_5_HOST_PROBES);
+            let takes_back = wants_back && self.has_rules(Rules::V0_1B);
             if !takes_back || self.take_back(name, Some(&why), events).is_err() {
                 return false;
             }
@@ -100,7 +101,7 @@ impl State {
             self.halt_rollout(name, why, true, events);
         }
 
-        if self.has_features(features::LEVEL_19_PROVEN_UPDATES)
+        if self.has_rules(Rules::V0_6)
             && let Ok(service) = self.existing_service_mut(name)
         {
             service.progress.failed =
@@ -198,7 +199,7 @@ impl State {
         if !waits {
             return Ok(Effect::NONE);
         }
-        let has_evidence = self.has_features(features::LEVEL_19_PROVEN_UPDATES);
+        let has_evidence = self.has_rules(Rules::V0_6);
         if let Some(service) = self.services.get_mut(name).map(Arc::make_mut) {
             // The operator has decided to continue despite the failure.
             if has_evidence && service.progress.failed.take().is_some() {
@@ -235,7 +236,7 @@ impl State {
         let at = former.iter().rposition(still_runs).or_else(|| former.iter().rposition(is_other));
         let started = &former[at.ok_or_else(nothing)?];
         // Changes that needed no restart, such as a published port or a live file, are in effect too, and are not undone.
-        let follows = self.has_features(features::LEVEL_12_FILES);
+        let follows = self.has_rules(Rules::V0_2);
         let is_followed = |other: &Former| follows && !other.left && !other.spec.needs_rollout(&started.spec);
         let at = at.max(former.iter().rposition(is_followed)).ok_or_else(nothing)?;
         // The count and the pinning are not part of the rollout.
@@ -245,7 +246,7 @@ impl State {
             ..(*former[at].spec).clone()
         };
         let has_other_mode = former[at].spec.mode.as_str() != restored.mode.as_str();
-        if has_other_mode && self.has_features(features::LEVEL_19_DERIVED_DEFAULTS) {
+        if has_other_mode && self.has_rules(Rules::V0_6) {
             // Their defaults depend on the mode.
             restored.on_quorum_loss = service.spec.on_quorum_loss;
             restored.replace_after = service.spec.replace_after;
@@ -257,7 +258,7 @@ impl State {
         let restart = self.restart_of(service, &restored);
         let rollout = self.oldest_of(name, started.made).map_or(leaves, |oldest| oldest.max(restart));
         let now = self.revision;
-        let began = self.has_features(features::LEVEL_19_PROVEN_UPDATES).then_some(self.now);
+        let began = self.has_rules(Rules::V0_6).then_some(self.now);
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else { return Err(nothing()) };
         let made = service.made();
         let Former { made: restored_made, pins, .. } = service.former.remove(at);

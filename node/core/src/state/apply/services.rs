@@ -8,12 +8,13 @@ use crate::event::{Event, EventKind};
 use crate::id::{Revision, ServiceName, SlotId};
 use crate::refusal::Refusal;
 use crate::spec::{Mode, Replication, ServiceSpec};
+use crate::state::State;
 use crate::state::pinning::Pinning;
+use crate::state::rules::Rules;
 use crate::state::service::{
     Former, KEPT_DECLARATIONS, MAX_ANNOTATION_BYTES, MAX_ANNOTATIONS, Progress, Service,
 };
 use crate::state::trial::Evidence;
-use crate::state::{State, features};
 
 /// The maximum number of services in a cluster.
 pub const MAX_SERVICES: usize = 5000;
@@ -71,8 +72,6 @@ impl State {
                 .map_err(|e| Refusal::InvalidService { service: spec.name.clone(), why: e.to_string() })?;
             check_min_ready(&self.with_present_count(spec))?;
             self.check_secrets(spec)?;
-            // Agents that do not know a key would derive a different spec from the same log.
-            self.check_supported(spec.features())?;
             let Some(service) = self.services.get(&spec.name) else { continue };
             self.check_mode_change(spec)?;
             if service.removing {
@@ -140,7 +139,7 @@ impl State {
         let now = self.now;
         // Older agents do not record the revision that created a spec, and the state must match theirs.
         let keeps = |made: Revision| {
-            if self.has_features(features::LEVEL_4_TASK_OPTIONS) { made } else { Revision(0) }
+            if self.has_rules(Rules::V0_1B) { made } else { Revision(0) }
         };
         let made = keeps(at);
         let made_before = self.services.get(&spec.name).map(|s| keeps(s.made()));
@@ -215,7 +214,7 @@ impl State {
     /// running.
     fn forget_former(&mut self, name: &ServiceName, fallback: Option<Revision>) {
         let mut running: BTreeSet<Revision> = fallback.into_iter().collect();
-        if self.has_features(features::LEVEL_5_HOST_PROBES) {
+        if self.has_rules(Rules::V0_1B) {
             let placements = self.slots_of(name).flat_map(|(_, slot)| &slot.placements);
             running.extend(placements.map(|placement| placement.made).filter(|made| made.0 > 0));
         }
@@ -267,7 +266,7 @@ impl State {
 
     /// Calls [`Self::finish_removal`] for all services, because a last instance may have been lost with its node.
     pub(super) fn finish_removals(&mut self, events: &mut Vec<Event>) {
-        if !self.has_features(features::LEVEL_5_HOST_PROBES) {
+        if !self.has_rules(Rules::V0_1B) {
             return;
         }
         let removing = self.services.iter().filter(|(_, service)| service.removing);
@@ -384,7 +383,7 @@ impl State {
 
     fn scaled(&self, replication: Replication, count: u32) -> Replication {
         let scaled = Replication { grows: false, ..replication }.with_count(count);
-        if self.has_features(features::LEVEL_19_DERIVED_DEFAULTS) {
+        if self.has_rules(Rules::V0_6) {
             return scaled;
         }
         // Older agents keep the number that was in effect.

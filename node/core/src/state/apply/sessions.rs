@@ -12,14 +12,15 @@ use crate::lease::rules::Sound;
 use crate::refusal::Refusal;
 use crate::scheduler::plan::Plan;
 use crate::spec::{Fence, HostPath, Mode};
+use crate::state::State;
 use crate::state::failover::FailoverCause;
 use crate::state::image::is_pulling;
 use crate::state::job::{RunOutcome, RunResult};
 use crate::state::node::{Lost, LostCause};
+use crate::state::rules::Rules;
 use crate::state::service::Service;
 use crate::state::session::{Contact, Session};
 use crate::state::slot::{InstanceState, Phase};
-use crate::state::{State, features};
 use crate::time::Timestamp;
 
 /// The maximum number of paths named in one event.
@@ -204,7 +205,7 @@ impl State {
         events: &mut Vec<Event>,
     ) -> Applied {
         // Older agents do not know `not_replicating`, and all replicas must reach the same state.
-        let not_replicating = gone && not_replicating && self.has_features(features::LEVEL_5_HOST_PROBES);
+        let not_replicating = gone && not_replicating && self.has_rules(Rules::V0_1B);
         let session = self.sessions.get_mut(&id).ok_or(Refusal::NoSuchSession(id))?;
 
         // R29: while the close is deferred, the agent counts as gone until the heartbeats return.
@@ -242,8 +243,8 @@ impl State {
         events: &mut Vec<Event>,
     ) -> Applied {
         // Older agents do not read `looked`.
-        let looked = if self.has_features(features::LEVEL_5_HOST_PROBES) { looked } else { Revision(0) };
-        let stores_timeouts = self.has_features(features::LEVEL_14_SAFE_PLACEMENT);
+        let looked = if self.has_rules(Rules::V0_1B) { looked } else { Revision(0) };
+        let stores_timeouts = self.has_rules(Rules::V0_3);
         let is_stored = |path: &&HostPath| stores_timeouts || !matches!(path, HostPath::TimedOut(_));
         let reported: BTreeSet<HostPath> = missing.iter().filter(is_stored).cloned().collect();
 
@@ -273,8 +274,7 @@ impl State {
         // A report without changes affects the scheduler only if a placement or a rollout is waiting for it.
         let placement_waits = self.placement_waits_for_report(looked_before, looked);
         // Placements that wait for a pull go elsewhere once it has failed.
-        let ends_a_pull =
-            self.has_features(features::LEVEL_8_SAFE_ROLLOUTS) && has_pull_ended(&missing_before, &missing);
+        let ends_a_pull = self.has_rules(Rules::Recovered) && has_pull_ended(&missing_before, &missing);
         let rollout_waits = self.evaluate_needs(events);
 
         let is_awaited = rollout_waits || placement_waits || ends_a_pull || has_digests;
@@ -283,7 +283,7 @@ impl State {
 
     /// Whether a placement waits for a host's first report on a spec that was declared between these revisions.
     fn placement_waits_for_report(&self, looked_before: Revision, looked: Revision) -> bool {
-        let waits_for_hosts = self.has_features(features::LEVEL_8_SAFE_ROLLOUTS);
+        let waits_for_hosts = self.has_rules(Rules::Recovered);
 
         self.services.values().any(|service| {
             let is_first_report = looked_before < service.declared && service.declared <= looked;

@@ -15,7 +15,8 @@ use crate::id::{Generation, NodeId, ServiceName, VolumeName};
 use crate::problem::MAX_MESSAGE_BYTES;
 use crate::refusal::Refusal;
 use crate::spec::volume::{MAX_VOLUME_BYTES, VolumeId};
-use crate::state::{State, features};
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::volume::choice::Choice;
 use crate::volume::report::{CopyReport, Pool};
 use crate::volume::rules::Sound;
@@ -129,7 +130,7 @@ impl State {
         }
 
         let mut pool = Pool::clone(pool);
-        if !self.has_features(features::LEVEL_20_DATA_RECORDS) {
+        if !self.has_rules(Rules::V0_7) {
             pool = pool.at_level_19();
         }
         let known = self.volumes.pools.get(&node);
@@ -433,7 +434,7 @@ impl State {
         VolumeSet {
             copies: self.new_copies(nodes),
             is_local: nodes.iter().any(|node| self.lacks_drbd(*node)),
-            history: self.has_features(features::LEVEL_17_REPOSITORY).then_some(self.revision),
+            history: self.has_rules(Rules::V0_5).then_some(self.revision),
             ..set
         }
     }

@@ -1,14 +1,15 @@
 //! The waits of restores, release commands and followers that end with time alone. The leader then proposes an empty `KeepServices`.
 
 use super::Effect;
-use crate::state::{State, features};
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::time::Timestamp;
 
 impl State {
     /// Whether an entry at `now` would end such a wait.
     #[must_use]
     pub fn has_expired_wait(&self, now: Timestamp) -> bool {
-        if !self.has_features(features::LEVEL_19_SAFE_RESTORES) || self.is_held() {
+        if !self.has_rules(Rules::V0_6) || self.is_held() {
             return false;
         }
         let has_restore =

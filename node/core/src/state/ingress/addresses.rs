@@ -5,7 +5,8 @@ use crate::id::NodeId;
 use crate::probe::{Outcome, Probe, kind};
 use crate::spec::{Mode, ServiceSpec};
 use crate::state::node::Node;
-use crate::state::{State, features, labels};
+use crate::state::rules::Rules;
+use crate::state::{State, labels};
 
 /// A node tests the ports of this many nodes before it and after it, which bounds the connections in a large cluster.
 const NEIGHBOURS: usize = 2;
@@ -78,7 +79,7 @@ impl State {
     /// Why the address of a site would not work on a node: its ingress has failed, or it has none.
     #[must_use]
     pub fn site_address_fault(&self, node: NodeId) -> Option<&str> {
-        let is_excluded = self.has_features(features::LEVEL_15_PROBES)
+        let is_excluded = self.has_rules(Rules::V0_4)
             && self.nodes.get(&node).is_some_and(|it| it.role != Role::Witness && !self.is_ingress_node(it));
         if is_excluded {
             Some("the node does not satisfy ingress.require")

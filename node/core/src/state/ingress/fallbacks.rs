@@ -7,7 +7,8 @@ use super::Issued;
 use super::settings::is_staging;
 use crate::id::SecretName;
 use crate::spec::route::{CertificateSource, Host};
-use crate::state::{State, features};
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::time::Timestamp;
 
 /// The shortest life of a kept copy. It covers a removed route that is added again, and a new secret that proves unusable.
@@ -18,7 +19,7 @@ impl State {
     #[must_use]
     pub fn certificates_of(&self, host: &Host, source: &CertificateSource) -> Vec<SecretName> {
         let declared = self.certificate_of(host, source);
-        if *source == CertificateSource::None || !self.has_features(features::LEVEL_15_CERTIFICATES) {
+        if *source == CertificateSource::None || !self.has_rules(Rules::V0_4) {
             return Vec::from_iter(declared);
         }
         let mut names = Vec::from_iter(declared.clone().filter(|name| !name.is_managed()));

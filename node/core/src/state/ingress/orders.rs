@@ -5,7 +5,8 @@ use std::time::Duration;
 use super::settings::is_staging;
 use super::{Issued, ManagedHost};
 use crate::spec::route::{CertificateSource, Host};
-use crate::state::{State, features};
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::time::Timestamp;
 
 /// The pauses after the first orders without a certificate; the last one repeats. Four orders fit into the first hour, and
@@ -105,7 +106,7 @@ impl State {
         let directory = self.ingress.settings.directory();
         if issued.directory == directory {
             issued.renewal()
-        } else if is_staging(&issued.directory) || !self.has_features(features::LEVEL_15_CERTIFICATES) {
+        } else if is_staging(&issued.directory) || !self.has_rules(Rules::V0_4) {
             Timestamp(0)
         } else if is_staging(directory) {
             issued.not_after
@@ -119,7 +120,7 @@ impl State {
     pub(in crate::state) fn backoff_of(&self, host: &Host, attempt: u32) -> Duration {
         let index = usize::try_from(attempt).unwrap_or(usize::MAX).checked_sub(BACKOFF_SECONDS.len() + 1);
         let index = match index {
-            Some(index) if self.has_features(features::LEVEL_15_CERTIFICATES) => index,
+            Some(index) if self.has_rules(Rules::V0_4) => index,
             _ => return backoff(attempt),
         };
 

@@ -6,8 +6,8 @@ use muster_core::event::EventKind;
 use muster_core::id::{NodeId, SessionId};
 use muster_core::scheduler::{self, Losses};
 use muster_core::spec::{Mode, ServiceSpec};
-use muster_core::state::features;
 
+use crate::levels;
 use crate::world::{World, name, slot, spec};
 
 /// Applies `a` and `b`, loses both their hosts at once, and returns their new nodes.
@@ -37,7 +37,7 @@ fn homes(world: &World) -> [Option<NodeId>; 2] {
 
 fn check(change: fn(&mut ServiceSpec)) {
     // An old log keeps its meaning: both are placed on the same node, and the next plan fixes that.
-    let mut old = World::with_features(4, 1, features::LEVEL_2_AGENT_NOTES);
+    let mut old = World::with_features(4, 1, levels::V0_1);
     let [a, b] = lose_both(&mut old, change);
     assert!(a.is_some() && a == b, "{a:?} {b:?}");
     assert_eq!(scheduler::misplaced(&old.state).len(), 2, "status tells it");

@@ -5,7 +5,6 @@ use muster_core::promotion::slots::SlotReport;
 use muster_core::promotion::upgrade::{Installation, Stage, UpgradeRequest};
 use muster_core::spec::{Failback, Preference};
 use muster_core::state::failback::PendingFailback;
-use muster_core::state::features;
 use muster_core::state::pause::LeaseCommand;
 
 use super::*;
@@ -95,7 +94,6 @@ fn the_primary_returns_once_the_preferred_standby_has_been_in_sync_for_five_minu
 fn without_the_key_nothing_is_recorded_and_with_it_no_instance_moves() {
     let mut world = running(4);
     let spec = preferring(database(3));
-    assert_eq!(spec.features(), features::LEVEL_14_PRIMARY_FAILBACK);
     world.put(spec.clone()).reply.unwrap();
     let spare = *world.state.nodes.keys().find(|id| set(&world).member_on(**id).is_none()).unwrap();
     label(&mut world, spare, "first");

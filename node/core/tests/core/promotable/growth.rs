@@ -6,11 +6,12 @@ use muster_core::problem::replication::Assessment;
 use muster_core::refusal::Refusal;
 use muster_core::spec::file::ServiceEntry;
 use muster_core::spec::{Confirmations, Mode, Replication, ServiceSpec};
-use muster_core::state::features::{HIGHEST, LEVEL_19_DERIVED_DEFAULTS};
+use muster_core::state::features::HIGHEST;
 use muster_core::state::growth::PROBING_TIME;
 use muster_core::state::replica_sets::PromotionCommand;
 
 use super::{database, promotion, set, settle};
+use crate::levels;
 use crate::world::{World, name};
 
 fn with(count: u32, confirmations: Confirmations) -> ServiceSpec {
@@ -148,7 +149,7 @@ fn an_export_has_only_a_stored_value() {
 
 #[test]
 fn below_the_feature_level_only_the_number_is_kept() {
-    let mut world = running(database(1), LEVEL_19_DERIVED_DEFAULTS - 1);
+    let mut world = running(database(1), levels::V0_5);
     scale(&mut world, 3).unwrap();
     assert_eq!(stored(&world), Confirmations::AmbiguousZero);
     assert!(!world.put(with(3, Confirmations::Stated(0))).reply.unwrap().changed);
@@ -157,7 +158,7 @@ fn below_the_feature_level_only_the_number_is_kept() {
 #[test]
 fn after_an_upgrade_a_file_settles_an_ambiguous_zero_and_changes_nothing_else() {
     for confirmations in [Confirmations::Stated(0), Confirmations::Unset] {
-        let mut world = running(with(3, Confirmations::AmbiguousZero), LEVEL_19_DERIVED_DEFAULTS);
+        let mut world = running(with(3, Confirmations::AmbiguousZero), levels::V0_6);
         assert!(world.put(with(3, confirmations)).reply.unwrap().changed);
         assert_eq!((settle(&mut world), stored(&world)), ((vec![], vec![]), confirmations));
     }
@@ -169,7 +170,7 @@ fn after_an_upgrade_a_file_settles_an_ambiguous_zero_and_changes_nothing_else() 
 #[test]
 fn the_upgrade_makes_commits_wait_unless_zero_was_stated() {
     for (confirmations, confirmed_by) in [(Confirmations::AmbiguousZero, 1), (Confirmations::Stated(0), 0)] {
-        let mut world = running(with(3, confirmations), LEVEL_19_DERIVED_DEFAULTS);
+        let mut world = running(with(3, confirmations), levels::V0_6);
         assert_eq!(set(&world).quorum.confirmed_by, 0);
 
         world.upgrade();

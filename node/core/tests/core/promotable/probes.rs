@@ -3,9 +3,9 @@
 use muster_core::probe::{Outcome, Probe, kind};
 use muster_core::problem::HostReport;
 use muster_core::promotion::probes::STEP_DOWN_PAUSE;
-use muster_core::state::features;
 
 use super::*;
+use crate::levels;
 
 /// Replaces the outcomes of a member's host by these failures.
 fn fail(world: &mut World, member: u64, probes: &[Probe]) {
@@ -55,8 +55,7 @@ fn a_standby_is_unfit_if_it_lacks_a_program_that_the_primary_has() {
 
 #[test]
 fn a_standby_is_unfit_if_its_programs_fail_and_all_agents_know_that_probe() {
-    for (level, is_known) in [(features::LEVEL_16_LOG_BOUNDS, false), (features::LEVEL_18_HOST_UPDATES, true)]
-    {
+    for (level, is_known) in [(levels::V0_4, false), (levels::V0_5, true)] {
         let mut world = World::with_features(3, 3, level);
         world.put(database(3)).reply.unwrap();
         settle(&mut world);
@@ -101,7 +100,7 @@ fn a_standby_with_a_failed_probe_loses_a_tie() {
 
 #[test]
 fn a_stuck_replay_loses_a_tie_only_when_all_agents_know_that_probe() {
-    for (level, winner) in [(features::LEVEL_15_PROBES, 1), (features::LEVEL_16_LOG_BOUNDS, 2)] {
+    for (level, winner) in [(levels::V0_4, 1), (levels::V0_5, 2)] {
         let mut world = World::with_features(3, 3, level);
         world.put(database(3)).reply.unwrap();
         settle(&mut world);

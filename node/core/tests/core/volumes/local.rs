@@ -3,11 +3,11 @@
 use muster_core::command::{Command, NodeChange};
 use muster_core::id::NodeId;
 use muster_core::spec::WhenAlone;
-use muster_core::state::features::LEVEL_19_DERIVED_DEFAULTS;
 use muster_core::volume::report::{CopyReport, Disk, Link, Observation, Pool};
 use muster_core::volume::{Conversion, HostCommand, OperatorCommand};
 
 use super::scene::{A, B, C, GIB, assert_refused, data, git, in_sync, pool};
+use crate::levels;
 use crate::world::{World, name};
 
 fn without_drbd() -> Pool {
@@ -80,7 +80,7 @@ fn volumes_wait_for_drbd_if_they_need_both_copies_or_an_agent_is_older() {
     let mut waiting = git(GIB);
     waiting.volumes[0].when_alone = WhenAlone::Wait;
     for (mut world, spec) in
-        [(World::new(3, 3), waiting), (World::with_features(3, 3, LEVEL_19_DERIVED_DEFAULTS), git(GIB))]
+        [(World::new(3, 3), waiting), (World::with_features(3, 3, levels::V0_6), git(GIB))]
     {
         world.put(spec).reply.unwrap();
         report_pools(&mut world, &[]);

@@ -31,7 +31,6 @@ fn finished_job_task_cannot_rerun_after_a_handover() {
     let again = task("job", 2).order;
     assert_eq!(tasks.check_is_unspent(&again, 0), Err(Refusal::Spent { generation: Generation(5) }));
     assert_eq!(tasks.attempt(order(5, None), 0).unwrap().succeeded, [again.task]);
-    assert!(tasks.attempts[0].must_be_kept());
 }
 
 #[test]

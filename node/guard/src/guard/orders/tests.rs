@@ -4,7 +4,6 @@ use muster_core::lease::{Grant, Membership, SessionIdentity, VoterAddresses, Vot
 use super::super::tasks::tests::{slot, task, wired};
 use super::super::tests::{AGENT, guard};
 use super::*;
-use crate::protocol::{Call, TaskCall};
 
 fn asked(request: u64) -> Asked {
     Asked { client: AGENT, request }
@@ -77,10 +76,8 @@ fn signal_before_start_and_call_to_an_old_init_are_refused() {
     let ((_directory, mut guard), (task, _init)) = (guard(), wired("db", 1));
     let (slot, name) = (slot("db"), task.order.task.clone());
     guard.tasks.all.push(task);
-    let signal = Request::Signal { slot: slot.clone(), task: name.clone(), signal: 1 };
+    let signal = Request::Signal { slot, task: name, signal: 1 };
     assert_eq!(guard.handle_request(signal.clone(), asked(1)), Err(Refusal::NoSuchTask));
     guard.tasks.all[0].state = TaskState::Running { pid: 7 };
     assert_eq!(guard.handle_request(signal, asked(2)), Ok(Some(Reply::Ok)));
-    let call = TaskCall { slot, task: name, call: Call::SignalAll { signal: 1 } };
-    assert_eq!(guard.call(call), Err(Refusal::TaskTooOld));
 }

@@ -52,39 +52,15 @@ fn a_shim_is_gone_once_its_inits_are() {
 }
 
 #[test]
-fn shims_of_older_guards_get_no_more_tasks() {
-    let promotable = ShimKind::Promotable { slot: super::super::tasks::tests::slot("db"), primary: false };
-    for (kind, version, has_page, is_old) in [
-        (ShimKind::Leased, PROTOCOL_HIGHEST, true, false),
-        (ShimKind::Leased, PROTOCOL_HIGHEST, false, true),
-        (ShimKind::Leased, PROTOCOL_HIGHEST - 1, true, true),
-        (ShimKind::Free, PROTOCOL_HIGHEST, false, false),
-        (ShimKind::Free, PROTOCOL_HIGHEST - 1, false, true),
-        // The tasks of a promotable slot must share one shim.
-        (promotable, PROTOCOL_HIGHEST - 1, false, false),
-    ] {
-        let mut shim = Shim { version, ..shim(kind, 0) };
-        if !has_page {
-            shim.timer_page = None;
-        }
-        assert_eq!(shim.is_old(), is_old, "{shim:?}");
-    }
-}
-
-#[test]
-fn after_an_upgrade_a_slot_changes_to_a_shim_with_reapers_as_a_whole() {
-    use super::super::tasks::tests::{slot, task};
-    let promotable = ShimKind::of(Binding::Promotable, &slot("db"));
-    for (kind, is_shared) in
-        [(ShimKind::Suspendable { group: 0 }, true), (promotable, true), (ShimKind::Free, false)]
+fn an_idle_shim_without_reapers_gets_no_task() {
+    use super::super::tasks::tests::slot;
+    for kind in
+        [ShimKind::Suspendable { group: 0 }, ShimKind::of(Binding::Promotable, &slot("db")), ShimKind::Free]
     {
         apart(|| {
             let old = Shim { has_reapers: false, ..shim(kind.clone(), idle(0).as_raw()) };
             let mut shims = Shims { all: vec![old], made: 1 };
-            let mut chosen = |tasks: &[Task]| shims.for_task(&kind, &slot("db"), tasks).unwrap().number;
-
-            assert_eq!(chosen(&[Task { shim: 1, ..task("db", 1) }]) == 1, is_shared, "{kind:?}");
-            assert_eq!(chosen(&[]), 2, "{kind:?}");
+            assert_eq!(shims.for_task(&kind, &slot("db")).unwrap().number, 2, "{kind:?}");
         });
     }
 }

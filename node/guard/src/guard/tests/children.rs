@@ -106,17 +106,6 @@ fn a_dead_shim_is_forgotten_when_its_tasks_and_inits_are_gone() {
     });
 }
 
-/// A dead shim's PID may have been reused by an unrelated process, which the next guard would kill.
-#[test]
-fn only_live_shims_are_recorded_after_an_upgrade() {
-    with_guard(|guard| {
-        guard.shims.all = [idle(0), idle(0)].map(|pid| shim(ShimKind::Free, pid.as_raw())).into();
-        guard.shims.all[1].dead = true;
-        guard.resumed();
-        assert_eq!([0, 1].map(|index| guard.shims.all[index].process.is_some()), [true, false]);
-    });
-}
-
 #[test]
 fn path_probes_are_limited_and_a_hung_one_is_not_repeated() {
     with_guard(|guard| {

@@ -150,10 +150,13 @@ impl Head {
         let mut parser = httparse::ParserConfig::default();
         let parsed = parser
             .allow_multiple_spaces_in_response_status_delimiters(true)
+            .ignore_invalid_headers_in_responses(true)
             .parse_response(&mut response, bytes);
 
         let is_partial = parsed.is_ok_and(|parsed| parsed.is_partial());
-        let mut head = Self { status: response.code, location: None, length: None, is_partial };
+        // The parser sets the code before it has checked the rest of the line.
+        let mut head =
+            Self { status: response.reason.and(response.code), location: None, length: None, is_partial };
         if let Ok(httparse::Status::Complete(length)) = parsed {
             head.length = Some(length);
             let location =
@@ -246,8 +249,12 @@ mod tests {
         assert_eq!(http(&answer_once("HTTP/1.1  200 OK\r\nno header\r\n\r\n").await, None).await, Ok(()));
         let refused = http(&answer_once("HTTP/1.1 503 Busy\r\n\r\n").await, None).await;
         assert_eq!(refused, Err("status 503".to_owned()));
-        let nonsense = http(&answer_once("220 smtp ready\r\n").await, None).await;
-        assert_eq!(nonsense, Err("the response is not HTTP".to_owned()));
+        for nonsense in ["220 smtp ready\r\n", "HTTP/1.1 2000 OK\r\n\r\n"] {
+            assert_eq!(
+                http(&answer_once(nonsense).await, None).await,
+                Err("the response is not HTTP".to_owned())
+            );
+        }
     }
 
     #[tokio::test]
@@ -277,7 +284,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_routed_port_is_checked_with_the_headers_of_its_route() {
-        const TO_HTTPS: &str = "301 Moved\r\nlocation: https://site.test/ready";
+        const TO_HTTPS: &str = "301 Moved\r\nno header\r\nlocation: https://site.test/ready";
         const TO_LOGIN: &str = "302 Found\r\nLocation: /login";
         let visitor = Visitor { host: "site.test".to_owned(), is_https: true };
         // The two responses, and whether `health.http` and `health.path` pass.

@@ -43,9 +43,8 @@ const DRAINING: &str = "draining connections";
 
 /// Whether a recorded status message is that of a drain. The state has no other sign of one.
 fn is_drain_message(message: &str) -> bool {
-    // An agent can be upgraded during a drain, so this wording of 0.5.0 and older must not change.
-    const RELEASED: &str = "draining connections";
-    [DRAINING, RELEASED].contains(&message)
+    // An agent can be upgraded during a drain, so the wording must stay that of the previous release.
+    message == DRAINING
 }
 
 /// The longest wait for connections, by host port.

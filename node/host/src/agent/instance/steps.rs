@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_core::id::{Generation, NodeName, SessionId, TaskName};
 use muster_core::lifecycle::{Action, Desired, Exit, Order, Report as Seen, TaskEvent};
-use muster_core::spec::{Driver, HostPath};
+use muster_core::spec::HostPath;
 use muster_core::state::slot::InstanceState;
 use muster_guard::protocol::{AttemptOrder, AttemptRecord};
 use tokio::time::Instant;
@@ -223,10 +223,7 @@ impl Instance {
         }
 
         life.starting(task, now);
-        let mut spec = life.spec.tasks[task].clone();
-        if let Driver::Unit(unit) = &mut spec.driver {
-            unit.sandbox = unit.sandbox && self.wanted.sandboxes_units;
-        }
+        let spec = life.spec.tasks[task].clone();
         self.is_starting_database = spec.is_replicated();
 
         let token = match placed.primary {
@@ -245,7 +242,7 @@ impl Instance {
             spec,
             service: life.spec.clone(),
             run: placed.run,
-            socket_cluster: self.wanted.socket_cluster,
+            cluster: self.wanted.cluster,
         };
         self.begin(Step::Start(Box::new(order)))
     }

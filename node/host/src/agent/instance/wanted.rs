@@ -7,10 +7,10 @@ use std::time::Duration;
 use muster_base::task::RunContext;
 use muster_core::id::{ClusterId, Generation, Revision, SessionId, SlotId};
 use muster_core::spec::{OnQuorumLoss, ServiceSpec, TaskSpec, mount};
+use muster_core::state::State;
 use muster_core::state::service::Service;
 use muster_core::state::slot::{InstanceState, Observed, Phase, Placement};
 use muster_core::state::task_update::TaskUpdate;
-use muster_core::state::{State, features};
 use muster_guard::protocol::Binding;
 
 use crate::agent::view::GuardView;
@@ -36,10 +36,7 @@ pub(in crate::agent) struct Wanted {
     pub loopback_address: Option<IpAddr>,
     /// The address at which the load balancers reach it. Set only for a service with named ports.
     pub service_address: Option<IpAddr>,
-    /// Units get their sandbox only from the feature level at which an operator can turn it off.
-    pub sandboxes_units: bool,
-    /// See [`muster_base::task::StartOrder::socket_cluster`].
-    pub socket_cluster: Option<ClusterId>,
+    pub cluster: ClusterId,
 }
 
 /// A placement on this node.
@@ -129,11 +126,6 @@ impl Wanted {
         };
         let addresses = node.map(|node| node.service_addresses()).unwrap_or_default();
 
-        let socket_cluster = match &state.cluster {
-            Some(cluster) if state.has_features(features::LEVEL_16_SOCKET_NAMES) => Some(cluster.id),
-            _ => None,
-        };
-
         Self {
             judged_at: state.revision,
             placed,
@@ -144,8 +136,7 @@ impl Wanted {
             revoked_for,
             loopback_address: addresses.iter().copied().find(IpAddr::is_loopback),
             service_address: addresses.first().copied(),
-            sandboxes_units: state.has_features(features::LEVEL_13_SANDBOX),
-            socket_cluster,
+            cluster: state.cluster.as_ref().map(|cluster| cluster.id).unwrap_or_default(),
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Checks whether this host's network can serve the declared virtual IPs, and reports those that it cannot serve.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use futures::future::join_all;
 use muster_core::command::Command;
 use muster_core::id::NodeId;
 use muster_core::spec::{Driver, HostPath, VipSpec};
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_guard::lan::GatewayProbe;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -34,8 +33,6 @@ const SILENCE_VALID_FOR_START: Duration = Duration::from_secs(2);
 /// The state shared by the periodic check and the check before a start.
 #[derive(Default)]
 pub(super) struct VipChecks {
-    /// Whether the cluster takes reports. Until then a start must fail instead of wait, or the instance would never move.
-    is_active: AtomicBool,
     /// A start found a virtual IP unusable.
     alarm: Notify,
     /// When each gateway was probed, and whether it was silent.
@@ -60,9 +57,7 @@ impl VipChecks {
 /// The virtual IPs of all started services, and those that an instance still has from a previous revision.
 pub(super) fn declared(state: &State) -> Vec<VipSpec> {
     let mut all: Vec<VipSpec> = Vec::new();
-    if !state.has_features(features::LEVEL_8_VIP_CHECKS) {
-        return all;
-    }
+
     let services =
         || state.services.values().filter(|service| service.wanted && service.spec.mode.needs_lease());
     // Reports name only the address. While a rollout is paused, failovers run the previous version, so its keys decide.
@@ -82,9 +77,6 @@ impl HostPaths {
     /// Whether a task may start as far as the network is concerned. The first task waits for all virtual IPs of its service,
     /// because a new service can be placed before the hosts have reported.
     pub(super) async fn check_vips(&self, order: &StartOrder) -> Result<(), LookError> {
-        if !self.vips.is_active.load(Ordering::Relaxed) {
-            return Ok(());
-        }
         let is_first = order.service.tasks.first().is_some_and(|first| first.name == order.spec.name);
         let vips: Vec<VipSpec> = match &order.spec.driver {
             _ if is_first => order.service.vips().cloned().collect(),
@@ -157,7 +149,7 @@ impl HostPaths {
             return is_silent;
         }
         let begun = clock::monotonic();
-        // An older guard refuses the request, which says nothing about the gateway.
+        // An error of the guard says nothing about the gateway.
         let is_silent = matches!(self.look(&[probe.to_path()], MIN_LIMIT).await, Ok(Some(1)));
         // A reply is dated at the time of the request. Otherwise, on a busy host, a holder that has just lost its gateway could
         // be restarted based on a reply from before the fault.
@@ -186,7 +178,6 @@ pub(super) async fn report_faults(
         let unusable = paths.unusable_vips(&vips).await;
         let current = Arc::clone(&state.borrow_and_update());
         if seen.replace(current.topology) != Some(current.topology) {
-            paths.vips.is_active.store(current.has_features(features::LEVEL_8_VIP_CHECKS), Ordering::Relaxed);
             reported = None;
             let now_declared = declared(&current);
             if now_declared != vips {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use muster_base::problems::Problems;
 use muster_core::id::ServiceName;
 use muster_core::problem::Problem;
-use muster_core::state::{State, features};
 use muster_runners::replica::probes::Finding;
 use tokio::sync::watch;
 
@@ -36,15 +35,13 @@ pub(super) struct FindingRecorder {
 }
 
 impl FindingRecorder {
-    pub fn replace(&self, state: &State, findings: Vec<Finding>) {
+    pub fn replace(&self, findings: Vec<Finding>) {
         let service = &self.service;
         let problem = |Finding { kind, message }| {
             Problem::new(&kind, format!("service {service}: {message}")).of(service)
         };
-        // An agent below this level would show advice as a warning.
-        let is_shown =
-            |it: &Problem| !it.is_advisory() || state.has_features(features::LEVEL_18_DATABASE_WATCH);
-        self.store(findings.into_iter().map(problem).filter(is_shown).collect());
+
+        self.store(findings.into_iter().map(problem).collect());
     }
 
     fn store(&self, own: Vec<Problem>) {

@@ -9,7 +9,7 @@ use futures::future::{BoxFuture, Fuse, FusedFuture};
 use muster_core::id::{Revision, SecretName};
 use muster_core::promotion::{Password, Passwords};
 use muster_core::spec::driver::postgres::Databases;
-use muster_core::state::{State, features};
+use muster_core::state::State;
 
 use super::{Runner, Shared};
 use crate::agent::running_order;
@@ -31,10 +31,6 @@ pub(super) struct PasswordFetcher {
 }
 
 fn wanted(state: &State, runner: &Runner) -> Option<Wanted> {
-    if !state.has_features(features::LEVEL_14_POSTGRES_ROTATION) {
-        return None;
-    }
-
     let slot = &runner.id.slot;
     let placement = state.slots.get(slot)?.placement(runner.generation)?;
     let service = state.services.get(&slot.service)?;

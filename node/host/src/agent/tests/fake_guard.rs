@@ -35,8 +35,6 @@ struct Inner {
     missing: BTreeSet<HostPath>,
     /// The result of any probe that includes this path.
     strange: Option<(HostPath, Option<ExitHow>)>,
-    /// The protocol version to report instead of the current one.
-    version: Option<u32>,
     /// The grace period with which it was asked to exit.
     ends_within_ms: Option<u64>,
     started: Vec<StartTask>,
@@ -47,7 +45,6 @@ struct Inner {
     look_time: Duration,
     looks: usize,
     checks: usize,
-    hellos: usize,
     clock_ns: u64,
     out: Option<mpsc::Sender<GuardFrame>>,
 }
@@ -120,10 +117,6 @@ impl FakeGuard {
         self.inner.lock().unwrap().looks
     }
 
-    pub fn hellos(&self) -> usize {
-        self.inner.lock().unwrap().hellos
-    }
-
     pub fn break_task(&self, task: &str, refusal: Refusal) {
         self.inner.lock().unwrap().broken.insert(TaskName::new(task).unwrap(), refusal);
     }
@@ -144,11 +137,6 @@ impl FakeGuard {
     /// Sets the result of probing this path; `None`: the probe times out.
     pub fn set_strange(&self, path: &HostPath, how: Option<ExitHow>) {
         self.inner.lock().unwrap().strange = Some((path.clone(), how));
-    }
-
-    /// Changes the protocol version. A connected agent sees the change on its next connection.
-    pub fn set_version(&self, version: u32) {
-        self.inner.lock().unwrap().version = Some(version);
     }
 
     pub fn ends_within_ms(&self) -> Option<u64> {
@@ -346,7 +334,7 @@ impl Inner {
     fn answer(&mut self, request: Request) -> Result<Reply, Refusal> {
         match request {
             Request::Hello(_) => Ok(Reply::Welcome(Welcome {
-                version: self.version.unwrap_or(PROTOCOL_HIGHEST),
+                version: PROTOCOL_HIGHEST,
                 program: "fake".to_owned(),
                 guard_boot: self.boot,
                 enforcement: Enforcement::Kernel,
@@ -475,7 +463,6 @@ async fn serve(mut stream: impl GuardStream, inner: Arc<Mutex<Inner>>) {
                         };
                         out.try_send(GuardFrame::Reply { id, outcome }).unwrap();
                         if is_hello {
-                            inner.hellos += 1;
                             inner.out = Some(out.clone());
                         }
                     }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use muster_base::{clock, probes};
 use muster_core::id::{Revision, ServiceName};
-use muster_core::state::features;
 use muster_core::volume::report::Disk;
 use muster_runners::volume::protocol::{Change, Resource};
 use tokio::sync::watch;
@@ -92,7 +91,7 @@ pub(super) async fn keep(
 fn markable_copy<'a>(view: &'a View, service: &ServiceName) -> Option<(&'a Found, &'a Resource)> {
     let found = view.attached(service).filter(|found| !found.record.is_local)?;
     let has_disk = !matches!(found.seen.disk, Disk::Diskless | Disk::Unknown);
-    if !view.state.has_features(features::LEVEL_15_VOLUME_CHECKS) || found.seen.is_rolled_back || !has_disk {
+    if found.seen.is_rolled_back || !has_disk {
         return None;
     }
 

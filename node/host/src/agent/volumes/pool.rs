@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use muster_base::{blocking, clock};
 use muster_core::id::ServiceName;
-use muster_core::state::{State, features};
+use muster_core::state::State;
 use muster_core::volume::host::Directive;
 use muster_core::volume::report::{MAX_UNKNOWN, Pool};
 use muster_core::volume::{CopyId, Endpoint, HostCommand, VolumeCommand};
@@ -197,10 +197,7 @@ async fn provision(host: &Host, request: &Provision, endpoint: Endpoint) -> Arc<
     let mut result: Provisioned =
         answer.unwrap_or_else(|why| Provisioned { pool: failed(host, &why), ..Provisioned::default() });
 
-    if !host.state().has_features(features::LEVEL_15_VOLUME_CHECKS) {
-        result.pool = result.pool.at_level_14();
-    }
-    if !host.state().has_features(features::LEVEL_20_DATA_RECORDS) {
+    if host.state().is_upgrading() {
         result.pool = result.pool.at_level_19();
     }
     fit_for_state(&mut result.pool);

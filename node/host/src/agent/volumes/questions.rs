@@ -141,9 +141,7 @@ async fn exclude(host: &Host, service: &ServiceName, generation: Generation) -> 
 
 /// Whether the leader refused with [`Denied::Waits`]. Its refusal has only the text.
 fn is_wait_for_peer(why: &str) -> bool {
-    // The wording of leaders of 0.5.0 and older, which must not change.
-    const RELEASED: &str = "writes wait for the other copy, because of when_alone = \"wait\"";
-    why == Denied::Waits.to_string() || why == RELEASED
+    why == Denied::Waits.to_string()
 }
 
 async fn commit(host: &Host, service: &ServiceName, command: HostCommand) -> Answer {
@@ -169,9 +167,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_for_the_peer_is_recognised_in_the_current_and_the_released_wording() {
-        assert!(is_wait_for_peer(&Denied::Waits.to_string()));
+    fn a_wait_for_the_peer_is_recognised_in_the_wording_of_the_previous_release() {
         assert!(is_wait_for_peer("writes wait for the other copy, because of when_alone = \"wait\""));
+        assert!(is_wait_for_peer(&Denied::Waits.to_string()));
         assert!(!is_wait_for_peer(&Denied::NotCurrent.to_string()));
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use muster_base::clock;
 use muster_core::id::ServiceName;
-use muster_core::state::features;
 use muster_core::volume::HostCommand;
 use muster_core::volume::report::{CopyReport, Link, Usage, VolumeReport};
 use muster_runners::volume::protocol::Resource;
@@ -114,13 +113,13 @@ fn report(
         Some((number, mark)) if number == resource.name.number => mark,
         Some(_) | None => 0,
     };
-    let has_checks = view.state.has_features(features::LEVEL_15_VOLUME_CHECKS);
+
     let differs =
         |found: &Found| found.seen.is_in_sync() && view.kernel.out_of_sync_bytes(&found.record.minors) > 0;
 
     Some(CopyReport {
-        has_differences: has_checks && attached.is_some_and(differs),
-        has_mounted_snapshot: has_checks && view.mounted.has_one_of(&resource.name),
+        has_differences: attached.is_some_and(differs),
+        has_mounted_snapshot: view.mounted.has_one_of(&resource.name),
         session: view.state.session_of(host.settings.node)?.id,
         epoch: view.state.volumes.sets.get(service)?.epoch,
         seen: attached.map(|found| found.seen).unwrap_or_default(),

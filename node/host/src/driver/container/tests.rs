@@ -35,7 +35,7 @@ fn order(containers: &[ContainerSpec], which: usize, once: &[usize]) -> StartOrd
         spec,
         service: Arc::new(ServiceSpec::with_defaults(service, Mode::Exclusive, tasks)),
         run: None,
-        socket_cluster: None,
+        cluster: muster_core::id::ClusterId(1),
     }
 }
 

@@ -11,7 +11,7 @@ use muster_guard::protocol::{Binding, LogLines, LogSpec};
 use nix::sys::signal::Signal;
 
 use super::*;
-use crate::driver::under_guard::{self, Logs, UnderGuard};
+use crate::driver::under_guard::{Logs, UnderGuard};
 use crate::driver::{NoSecrets, SecretSource, TaskId};
 
 fn digest_after(change: impl FnOnce(&mut ExecSpec)) -> u32 {
@@ -55,7 +55,7 @@ fn order_of(exec: ExecSpec) -> StartOrder {
         spec: task.clone(),
         service: Arc::new(ServiceSpec::with_defaults(service, Mode::Exclusive, vec![task])),
         run: None,
-        socket_cluster: None,
+        cluster: muster_core::id::ClusterId(1),
     }
 }
 
@@ -192,33 +192,6 @@ fn each_key_of_a_task_reaches_the_guard() {
     order.spec.health = health(spec::Check::Exec(vec!["/bin/ping-me".to_owned()]));
     let checked = driver.task_spec(&order, &SecretValues::new()).unwrap();
     assert_eq!((checked.checks, checked.notify), (true, false));
-}
-
-/// A guard that does not know a key would run the task without it.
-#[test]
-fn task_settings_determine_the_required_guard_version() {
-    let needed = |exec: ExecSpec, check: Option<spec::Check>| {
-        let mut task = order_of(exec.clone()).spec;
-        task.health = check.and_then(health);
-        under_guard::needed_version(&task)
-    };
-    let plain = ExecSpec::default;
-    let limits = spec::Limits::default;
-    let undo = spec::CleanUp { command: vec!["/bin/undo".to_owned()], timeout: Duration::from_secs(1) };
-    assert_eq!(needed(plain(), Some(spec::Check::Tcp("127.0.0.1:1".to_owned()))), 0);
-    assert_eq!(needed(ExecSpec { clean_up: Some(undo), ..plain() }, None), 2);
-    assert_eq!(needed(plain(), Some(spec::Check::Notify)), 3);
-    for exec in [
-        ExecSpec { env_files: vec![String::new()], ..plain() },
-        ExecSpec { umask: Some(0), ..plain() },
-        ExecSpec { low_ports: true, ..plain() },
-        ExecSpec { runtime_directory: Some(String::new()), ..plain() },
-        ExecSpec { state_directory: Some(String::new()), ..plain() },
-        ExecSpec { limits: spec::Limits { memory_max_bytes: Some(1), ..limits() }, ..plain() },
-        ExecSpec { limits: spec::Limits { cpu_max_percent: Some(1), ..limits() }, ..plain() },
-    ] {
-        assert_eq!(needed(exec.clone(), None), 3, "{exec:?}");
-    }
 }
 
 #[test]

@@ -9,7 +9,6 @@ use muster_core::id::ServiceName;
 use muster_core::probe::{Outcome, Probe, kind};
 use muster_core::problem::{self, Problem};
 use muster_core::spec::driver::container::Engine as Wanted;
-use muster_core::state::features;
 use muster_runners::container::probe::{self, Answer, Findings, Request, Unknown};
 use muster_runners::engine::{Engine, Kind};
 use tokio::sync::watch;
@@ -217,10 +216,6 @@ impl Prober<'_> {
 
     /// Returns a blocked port if all are. A firewall that admits some of them was configured for containers.
     fn isolation(&self, findings: &Findings) -> Option<u16> {
-        // Older agents would take this advice for a warning.
-        if !self.monitor.state().has_features(features::LEVEL_18_HOST_UPDATES) {
-            return None;
-        }
         let tested = self.demand.request()?.host_ports;
         if tested.is_subset(&findings.blocked_ports) { tested.first().copied() } else { None }
     }

@@ -29,35 +29,20 @@ const WRITERS: usize = 64;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Positions in [`Binaries::releases`]. Directly after a release, the newest one has the feature level and the formats of
-/// this build, and only the upgrade from the previous one changes them.
-const NEWEST: usize = 0;
-const PREVIOUS: usize = 1;
-
 pub fn trials(stage: &Stage) -> Vec<Trial> {
     let (with_redis, is_long) = (stage.needing(&[workload::REDIS]), muster_test_support::length::is_long());
     let count = Binaries::releases().map(|releases| releases.len()).ok();
     let mut trials =
         vec![with_redis.own("members::upgrade::one_host_at_a_time_interrupts_nothing", 3, |c| {
-            rolling::rolling(c, &release(NEWEST)?)
+            rolling::rolling(c, &release()?)
         })];
     if is_long {
         trials.push(stage.own("members::upgrade::each_version_installs_snapshots_of_the_other", 1, |c| {
-            snapshots(c, &release(NEWEST)?)
+            snapshots(c, &release()?)
         }));
     }
     if count == Some(0) {
         return trials.iter().map(|trial| skipped(trial.name())).collect();
-    }
-    if count > Some(PREVIOUS) {
-        trials.push(with_redis.own("members::upgrade::from_the_previous_release", 3, |c| {
-            rolling::rolling(c, &release(PREVIOUS)?)
-        }));
-        trials.extend(is_long.then(|| {
-            stage.own("members::upgrade::snapshots_of_the_previous_release", 1, |c| {
-                snapshots(c, &release(PREVIOUS)?)
-            })
-        }));
     }
     trials
 }
@@ -71,10 +56,9 @@ fn skipped(name: &str) -> Trial {
     })
 }
 
-/// The release at this position, from which a cluster is upgraded.
-fn release(position: usize) -> Result<Binaries, HarnessError> {
-    muster_harness::binaries::demote_spinning_inits()?;
-    let release = Binaries::releases()?.into_iter().nth(position);
+/// The newest release, from which a cluster is upgraded.
+fn release() -> Result<Binaries, HarnessError> {
+    let release = Binaries::releases()?.into_iter().next();
     release.ok_or_else(|| HarnessError::broken("the released binaries were removed"))
 }
 

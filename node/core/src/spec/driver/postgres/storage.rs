@@ -48,10 +48,6 @@ pub struct PgBackRest {
 }
 
 impl PostgresSpec {
-    pub(super) fn has_storage_keys(&self) -> bool {
-        self.directories != Directories::default() || self.settings.copy != CopySettings::default()
-    }
-
     pub(super) fn check_directories(&self, at: &str) -> Result<(), SpecError> {
         let Directories { wal, tablespaces } = &self.directories;
         if tablespaces.len() > MAX_TABLESPACES {

@@ -7,8 +7,9 @@ use super::MAX_MANAGED_HOSTS;
 use crate::id::{SecretName, ServiceName};
 use crate::spec::ServiceSpec;
 use crate::spec::route::{CertificateSource, Host, Route};
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::state::secret::Secret;
-use crate::state::{State, features};
 
 fn supplied(route: Route<'_>) -> Option<(Host, SecretName)> {
     let CertificateSource::Secret(name) = route.certificate else { return None };
@@ -36,7 +37,7 @@ impl State {
     }
 
     fn keep_copies(&mut self, lost: Vec<(Host, SecretName)>) {
-        if lost.is_empty() || !self.has_features(features::LEVEL_15_CERTIFICATES) {
+        if lost.is_empty() || !self.has_rules(Rules::V0_4) {
             return;
         }
         let mut unrouted = Vec::new();

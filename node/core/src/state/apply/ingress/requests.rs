@@ -7,10 +7,11 @@ use crate::event::{Event, EventKind};
 use crate::id::{Revision, SecretName};
 use crate::refusal::Refusal;
 use crate::spec::route::{CertificateSource, Host};
+use crate::state::State;
 use crate::state::apply::{Applied, Effect};
 use crate::state::ingress::settings::is_staging;
 use crate::state::ingress::{CaAction, CaRequest, Issued, MAX_TEXT_BYTES};
-use crate::state::{State, features};
+use crate::state::rules::Rules;
 use crate::time::Timestamp;
 
 fn refuse(why: String) -> Refusal {
@@ -59,7 +60,7 @@ impl State {
         let is_ordered = self.certificate_of(host, &CertificateSource::Acme).is_some();
         let managed = if is_ordered { self.ingress.hosts.get(host) } else { None };
         let directory = self.ingress.settings.directory();
-        let reaches_any_ca = self.has_features(features::LEVEL_18_REVOCATION);
+        let reaches_any_ca = self.has_rules(Rules::V0_5);
         match managed.and_then(|managed| managed.certificate.as_ref()) {
             None => {
                 Err(format!("{host} has no ordered certificate; ask the issuer to revoke a supplied one"))

@@ -9,14 +9,15 @@ use crate::event::Event;
 use crate::id::{Generation, Revision, SlotId};
 use crate::plan::{Action, ActionKind, Plan, Target};
 use crate::scheduler::{Occupancy, carriers, is_mass_failure, named_by};
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::state::slot::{InstanceState, Placement, Slot};
-use crate::state::{State, features};
 
 impl State {
     /// Runs the steps of a late plan that are still valid, and returns whether any ran. The other steps are skipped without an
     /// event, because the next plan handles them.
     pub(super) fn run_late(&mut self, plan: &Plan, events: &mut Vec<Event>) -> bool {
-        if !self.has_features(features::LEVEL_6_DRIVERS)
+        if !self.has_rules(Rules::V0_1B)
             || plan.base < self.modified_revision.all
             || plan.base > self.topology
         {
@@ -46,7 +47,7 @@ impl State {
     /// validated individually, so a failover takes one commit despite concurrent changes. Its other steps, such as preemptions,
     /// apply only to the state for which they were planned.
     pub(in crate::state::apply) fn plan_of_loss<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
-        if !self.has_features(features::LEVEL_6_DRIVERS) || plan.base == self.topology {
+        if !self.has_rules(Rules::V0_1B) || plan.base == self.topology {
             return Cow::Borrowed(plan);
         }
         let assignments = plan.actions.iter().filter(|action| assigned(&action.kind).is_some());

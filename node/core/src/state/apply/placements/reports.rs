@@ -6,13 +6,14 @@ use crate::command::{Observation, StopCause, Stopped};
 use crate::event::{Event, EventKind};
 use crate::id::{Generation, SlotId};
 use crate::refusal::Refusal;
+use crate::state::State;
 use crate::state::apply::failovers::Outage;
 use crate::state::apply::{Applied, Effect};
 use crate::state::crash_loop::CrashReport;
 use crate::state::failover::FailoverCause;
+use crate::state::rules::Rules;
 use crate::state::slot::{Failure, InstanceState, KEPT_FAILURES, Observed, Phase, Placement};
 use crate::state::task_update::UpdateStage;
-use crate::state::{State, features};
 
 impl State {
     pub(in crate::state::apply) fn stopped(&mut self, stopped: &Stopped, events: &mut Vec<Event>) -> Applied {
@@ -71,8 +72,7 @@ impl State {
 
         // A replacement that fails while its predecessor still runs causes no outage.
         let remaining = self.slots.get(slot).map_or(&[][..], |entry| &entry.placements);
-        let is_still_served =
-            self.has_features(features::LEVEL_12_ENDPOINTS) && remaining.iter().any(Placement::is_running);
+        let is_still_served = self.has_rules(Rules::V0_2) && remaining.iter().any(Placement::is_running);
         if !is_still_served {
             let outage = Outage { cause: FailoverCause::InstanceFailed, drill: None, last_heartbeat: None };
             self.open_failover(slot, stopped.node, outage);
@@ -112,7 +112,7 @@ impl State {
     /// R10: only the guard that holds the session can know that an exclusive slot has stopped. The guard of a cloned host, or
     /// one with another data directory, runs nothing for the slot and would wrongly free it.
     fn is_from_holding_guard(&self, stopped: &Stopped) -> bool {
-        if !self.has_features(features::LEVEL_3_STRICT_APPLY) || !self.is_bound_to_lease(&stopped.slot) {
+        if !self.has_rules(Rules::V0_1B) || !self.is_bound_to_lease(&stopped.slot) {
             return true;
         }
 
@@ -128,7 +128,7 @@ impl State {
                 at: self.now,
                 message: message.to_owned(),
                 is_resolved: false,
-                restarts: self.has_features(features::LEVEL_15_PROBES).then_some(restarts),
+                restarts: self.has_rules(Rules::V0_4).then_some(restarts),
             };
             let slot = self.slots.entry(stopped.slot.clone()).or_default();
             slot.failures.push(failure);
@@ -158,7 +158,7 @@ impl State {
 
         let old = placement.observed.clone();
         // A restart resets `since`, even if the state is unchanged.
-        let is_restarted = self.has_features(features::LEVEL_4_TASK_OPTIONS) && old.restarts != seen.restarts;
+        let is_restarted = self.has_rules(Rules::V0_1B) && old.restarts != seen.restarts;
         let since = if old.state == seen.state && !is_restarted { old.since } else { self.now };
         let observed =
             Observed { state: seen.state, since, restarts: seen.restarts, message: seen.message.clone() };
@@ -246,7 +246,7 @@ impl State {
 
     /// Returns the cause of the last restart. It is ignored below feature level 5, because older agents do not read it.
     fn restarted_for<'a>(&self, seen: &'a Observation) -> Option<&'a String> {
-        if !self.has_features(features::LEVEL_5_HOST_PROBES) {
+        if !self.has_rules(Rules::V0_1B) {
             return None;
         }
         seen.restarted_for.as_ref()

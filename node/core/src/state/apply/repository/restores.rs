@@ -10,7 +10,8 @@ use crate::id::{NodeId, SecretName, ServiceName};
 use crate::promotion::ReplicaSet;
 use crate::repository::{DataRestore, JobKind, JobOutcome, JobReport, RestoreStage};
 use crate::spec::job::Overlap;
-use crate::state::{State, features};
+use crate::state::State;
+use crate::state::rules::Rules;
 
 /// The number of discarded copies that a host which was away is still told to delete.
 const KEPT_DISCARDED: usize = 16;
@@ -227,7 +228,7 @@ impl State {
 
     /// Gives up a switch whose service does not stop.
     fn await_stop(&mut self, name: &ServiceName) -> Result<(), String> {
-        if !self.has_features(features::LEVEL_19_SAFE_RESTORES) {
+        if !self.has_rules(Rules::V0_6) {
             return Ok(());
         }
 

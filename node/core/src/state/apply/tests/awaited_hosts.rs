@@ -4,6 +4,7 @@ use super::*;
 use crate::command::Observation;
 use crate::spec::OnQuorumLoss;
 use crate::state::pause::LeaseCommand;
+use crate::state::rules::Rules;
 use crate::state::slot::InstanceState;
 
 /// A cluster of three nodes that each run one instance of `web`.
@@ -76,5 +77,5 @@ fn an_instance_that_stops_with_its_lease_is_lost_at_once() {
 
 #[test]
 fn hosts_are_not_awaited_below_the_feature_level() {
-    Cluster::at_level(3, features::LEVEL_13_JOBS).refuses(await_hosts(true));
+    Cluster::at_level(3, Rules::V0_2.level()).refuses(await_hosts(true));
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::command::Observation;
+use crate::state::rules::Rules;
 use crate::state::slot::InstanceState::{self, Failed, Running, Starting, Stopping};
 
 fn started(level: u32) -> Cluster {
@@ -94,7 +95,7 @@ fn giving_up_is_a_loop_only_after_a_restart_and_until_the_service_is_restarted()
 
 #[test]
 fn below_level_15_nothing_new_is_stored_and_the_message_gives_the_count() {
-    let mut cluster = started(features::LEVEL_15_PROBES - 1);
+    let mut cluster = started(Rules::V0_3.level());
     observe(&mut cluster, Running, 3);
     assert_eq!(looping(&mut cluster, 1), Some(3));
     give_up(
@@ -109,7 +110,7 @@ fn below_level_15_nothing_new_is_stored_and_the_message_gives_the_count() {
 
 #[test]
 fn below_level_15_old_restarts_and_a_stop_are_no_loop() {
-    let mut cluster = started(features::LEVEL_15_PROBES - 1);
+    let mut cluster = started(Rules::V0_3.level());
     cluster.wait(450);
     for (state, expected) in [(Running, None), (Stopping, None), (Starting, Some(3))] {
         observe(&mut cluster, state, 3);

@@ -3,6 +3,7 @@ use std::sync::Arc;
 use super::*;
 use crate::probe::{self, MAX_PROBES, Probe};
 use crate::problem::{HostReport, MAX_MESSAGE_BYTES, MAX_PROBLEMS, Problem, kind, suspension};
+use crate::state::rules::Rules;
 use crate::state::session::Session;
 
 fn report(node: NodeId, messages: impl IntoIterator<Item = String>) -> Command {
@@ -35,7 +36,7 @@ fn report_probes(node: NodeId, probes: impl IntoIterator<Item = (Probe, probe::O
 
 #[test]
 fn probes_are_stored_and_limited_only_from_their_feature_level() {
-    let level = features::LEVEL_15_PROBES;
+    let level = Rules::V0_4.level();
     let connection =
         |peer| (Probe::of_host(probe::kind::REPLICATION).to(NodeId(peer)), probe::Outcome::Passed);
     let connections = |node, count| report_probes(node, (0..).take(count).map(connection));
@@ -57,7 +58,7 @@ fn probes_are_stored_and_limited_only_from_their_feature_level() {
 
 #[test]
 fn probes_are_read_by_service_and_are_unknown_without_an_agent() {
-    let mut cluster = Cluster::at_level(2, features::LEVEL_15_PROBES);
+    let mut cluster = Cluster::at_level(2, Rules::V0_4.level());
     let (node, peer, db) = (cluster.nodes[0], cluster.nodes[1], name("db"));
     let failed = |cause: &str| probe::Outcome::failed(cause.to_owned());
     let archive = Probe::of(probe::kind::ARCHIVE, &db);
@@ -132,7 +133,7 @@ fn a_renewal_while_the_clocks_are_behind_does_not_shorten_a_certificate() {
 
 #[test]
 fn a_restart_is_advised_only_if_it_makes_the_instance_suspendable() {
-    for (level, count) in [(features::HIGHEST, 1), (features::LEVEL_15_SUSPENSION, 0)] {
+    for (level, count) in [(features::HIGHEST, 1), (features::PREVIOUS, 1)] {
         let mut cluster = Cluster::at_level(2, level);
         let (node, other) = (cluster.nodes[0], cluster.nodes[1]);
         for (name, suspend_for, on) in [

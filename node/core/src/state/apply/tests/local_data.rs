@@ -3,6 +3,7 @@
 use super::*;
 use crate::problem::local_data::LocalData;
 use crate::spec::file::ServiceFile;
+use crate::state::rules::Rules;
 
 fn service(keys: &str, task: &str) -> Result<ServiceSpec, crate::spec::validate::SpecError> {
     let text = format!("[[service]]\nname = 'db'\n{keys}\n[[service.task]]\nname = 'main'\n{task}");
@@ -38,7 +39,7 @@ fn only_writable_data_of_the_host_is_local() {
 #[test]
 fn before_instances_are_bound_a_service_is_pinned_only_if_no_other_node_could_ever_take_it() {
     let mut cluster = Cluster::new(3);
-    cluster.state.features = crate::state::features::LEVEL_20_DATA_RECORDS - 1;
+    cluster.state.features = Rules::V0_6.level();
     cluster.lose(cluster.nodes[2]);
     for (require, pinned_to) in [("node == n2", Some("n2")), ("node != n1", None)] {
         let spec =

@@ -62,7 +62,7 @@ fn voter_list_changes_with_an_address_but_not_with_an_agent_version() {
 /// A label accepted under an older feature level can still be removed, even while other oversized labels exist.
 #[test]
 fn label_limits_apply_from_their_feature_level() {
-    let mut cluster = Cluster::at_level(1, features::LEVEL_2_AGENT_NOTES);
+    let mut cluster = Cluster::at_level(1, features::LOWEST);
     let node = cluster.nodes[0];
     let long = "x".repeat(MAX_LABEL_BYTES);
     cluster.must(label(node, "a", Some(&long)));
@@ -78,7 +78,7 @@ fn label_limits_apply_from_their_feature_level() {
 /// From that level on, a worker's self-assigned labels attract no secrets. Placements that relied on them stay.
 #[test]
 fn existing_worker_labels_stay_trusted_when_the_feature_level_rises() {
-    let mut cluster = Cluster::at_level(3, features::LEVEL_2_AGENT_NOTES);
+    let mut cluster = Cluster::at_level(3, features::LOWEST);
     let (key, secret) = (SecretKeyId([1; 16]), SecretName::new("password").expect("a name"));
     cluster.must(Command::OfferSecretKey { key });
     for node in cluster.nodes.clone() {

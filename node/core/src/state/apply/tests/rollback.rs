@@ -102,7 +102,7 @@ fn scaling_adds_no_version_to_the_history() {
 
 #[test]
 fn version_history_keeps_its_old_form_below_the_feature_level() {
-    let mut cluster = Cluster::at_level(1, features::LEVEL_3_STRICT_APPLY);
+    let mut cluster = Cluster::at_level(1, features::LOWEST);
     declare(&mut cluster, 1..=2);
     cluster.must(Command::ScaleService { service: name("web"), count: 3 });
     for priority in [2, 2] {
@@ -117,7 +117,7 @@ fn version_history_keeps_its_old_form_below_the_feature_level() {
 
 #[test]
 fn a_version_from_an_older_feature_level_is_restored_without_revision() {
-    let mut cluster = Cluster::at_level(1, features::LEVEL_3_STRICT_APPLY);
+    let mut cluster = Cluster::at_level(1, features::LOWEST);
     declare(&mut cluster, 1..=2);
     let (node, description) = (cluster.nodes[0], description(features::HIGHEST));
     cluster.must(Command::DescribeNode { node, description });

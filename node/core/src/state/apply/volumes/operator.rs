@@ -6,8 +6,9 @@ use crate::id::{NodeId, ServiceName, VolumeName};
 use crate::problem::MAX_MESSAGE_BYTES;
 use crate::refusal::Refusal;
 use crate::spec::volume::{VolumeId, is_plain_name};
+use crate::state::State;
 use crate::state::apply::{Applied, Effect};
-use crate::state::{State, features};
+use crate::state::rules::Rules;
 use crate::volume::choice::Choice;
 use crate::volume::host::is_complete;
 use crate::volume::report::Link;
@@ -306,7 +307,7 @@ impl State {
 
     /// A job that has started with a snapshot of a service's volumes.
     pub(crate) fn running_reader(&self, service: &ServiceName) -> Option<&ServiceName> {
-        if !self.has_features(features::LEVEL_15_VOLUME_CHECKS) {
+        if !self.has_rules(Rules::V0_4) {
             return None;
         }
 

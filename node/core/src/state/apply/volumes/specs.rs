@@ -8,7 +8,8 @@ use crate::refusal::Refusal;
 use crate::spec::ServiceSpec;
 use crate::spec::file::Size;
 use crate::spec::volume::{MAX_VOLUMES, VolumeSpec};
-use crate::state::{State, features};
+use crate::state::State;
+use crate::state::rules::Rules;
 use crate::volume::{MAX_SETS, SIZE_STEP, Volume, VolumeSet};
 
 fn rounded(volume: &VolumeSpec) -> u64 {
@@ -19,7 +20,7 @@ impl State {
     /// Checks that the volumes of these specs match those that exist.
     pub(in crate::state::apply) fn check_volumes(&self, specs: &[ServiceSpec]) -> Result<(), Refusal> {
         if specs.iter().any(ServiceSpec::uses_volumes) {
-            self.require_features(features::LEVEL_14_VOLUMES)?;
+            self.require_rules(Rules::V0_3)?;
         }
 
         let is_new =
@@ -58,7 +59,7 @@ impl State {
             return Err(why.to_owned());
         }
 
-        let may_add = self.has_features(features::LEVEL_19_ADDED_VOLUMES);
+        let may_add = self.has_rules(Rules::V0_6);
         if let Some(why) = spec.volumes.iter().find_map(|volume| mismatch(set, volume, may_add)) {
             return Err(why);
         }
@@ -100,7 +101,7 @@ impl State {
 
     /// V17.
     fn add_volumes(&self, set: &mut VolumeSet, spec: &ServiceSpec) {
-        if !self.has_features(features::LEVEL_19_ADDED_VOLUMES) {
+        if !self.has_rules(Rules::V0_6) {
             return;
         }
 

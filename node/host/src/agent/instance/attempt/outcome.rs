@@ -58,13 +58,6 @@ pub(super) fn without_record(refusal: &Refusal, is_revoked: bool, node: &NodeNam
         Refusal::GenerationRevoked { .. } => {
             (RunOutcome::Lost, format!("the guard on {node} no longer has a record of it"))
         }
-        Refusal::UnknownRequest { .. } => (
-            RunOutcome::Failed,
-            format!(
-                "the guard on {node} is an older version that cannot run jobs; upgrade it in place on that host: \
-                 systemctl reload muster-guard"
-            ),
-        ),
         other => (RunOutcome::Failed, other.to_string()),
     };
     StopCause::Finished(RunResult::new(outcome, message))

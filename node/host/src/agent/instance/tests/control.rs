@@ -81,32 +81,3 @@ fn a_drilled_instance_is_killed_without_a_stop_signal() {
         assert_eq!(matches!(step, Step::Revoke), is_drilled, "{step:?}");
     }
 }
-
-#[test]
-fn a_unit_gets_its_sandbox_only_when_the_cluster_accepts_the_opt_out() {
-    use muster_core::spec::{Driver, UnitSpec};
-    let mut spec = declared("/bin/server");
-    spec.tasks[0].driver = Driver::Unit(UnitSpec::new("redis.service".to_owned()));
-    for sandboxes_units in [false, true] {
-        let mut instance = adopted(Wanted { sandboxes_units, ..placed(spec.clone()) }, Binding::Exclusive);
-        assert!(matches!(next(&mut instance), Next::Wait));
-        let (slot, task, how) = (slot(), running().task, ExitHow::Code(1));
-        let exited = Event::TaskExited {
-            slot,
-            generation: PLACED_AT,
-            task,
-            how,
-            at_boottime_ns: 7,
-            killed: None,
-            out_of_memory: false,
-            lapsed: false,
-        };
-        instance.take_event(&exited, &leased(), Instant::now());
-        let later = Instant::now() + Duration::from_secs(60);
-        let Next::Do(_, Step::Start(order)) = instance.next(later, &leased(), &NodeName::new("n1").unwrap())
-        else {
-            panic!("the unit is restarted")
-        };
-        assert!(matches!(&order.spec.driver, Driver::Unit(unit) if unit.sandbox == sandboxes_units));
-    }
-}

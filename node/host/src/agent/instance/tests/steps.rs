@@ -138,10 +138,7 @@ fn start_failure_counts_even_across_a_guard_reconnect() {
     assert!(matches!(next(&mut instance, now), Next::Do(PLACED_AT, Step::Start(_))));
     instance.take_guard_lost();
     instance.take_tasks(BOOT, &[], now);
-    let problem = StartProblem {
-        task: running().task,
-        cause: Cause::GuardTooOld { node: NodeName::new("n1").unwrap() },
-    };
+    let problem = StartProblem { task: running().task, cause: Cause::NoSuchSignal("NONE".to_owned()) };
     let refused = StepResult::Start(running().task, Err(DriverError::Cannot(problem)));
     instance.take_result(PLACED_AT, refused, now);
     starts(&mut instance, now, Ok(()));

@@ -146,7 +146,7 @@ fn replace_leader(cluster: &mut Cluster, leader: &str) -> TestResult {
     cluster.wait_until_healthy()
 }
 
-/// The highest feature level that the first host's agent supports. Version 0.1.0 reports 0.
+/// The highest feature level that the first host's agent supports.
 fn supported_level(cluster: &Cluster) -> Result<u32, HarnessError> {
     let request = v1::GetRaftRequest { stale: true };
     let view =

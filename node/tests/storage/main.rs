@@ -4,6 +4,8 @@ mod directory;
 mod history;
 mod log;
 mod snapshot;
+#[allow(clippy::unwrap_used, reason = "the functions beside the tests panic on failure too")]
+mod stored;
 mod switch;
 #[path = "../support/toy.rs"]
 #[allow(dead_code, reason = "each test executable uses a part of the toy state machine")]

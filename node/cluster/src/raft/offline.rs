@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use muster_core::event::Event;
 use muster_core::id::{NodeId, NodeName, Revision};
 use muster_core::state::State;
 use muster_proto::v1;
@@ -76,6 +77,18 @@ pub struct Replayed {
 /// # Errors
 /// [`StartError`] if a file is damaged or has a newer format.
 pub fn replay(directory: &Path, key: Arc<SealingKey>) -> Result<Option<Replayed>, StartError> {
+    replay_with(directory, key, |_, _| ())
+}
+
+/// Like [`replay`], and passes the state and the events to `after_entry` after each entry.
+///
+/// # Errors
+/// As [`replay`].
+pub fn replay_with(
+    directory: &Path,
+    key: Arc<SealingKey>,
+    mut after_entry: impl FnMut(&mut State, &[Event]),
+) -> Result<Option<Replayed>, StartError> {
     let log = Log::open(&directory.join(LOG_DIRECTORY))?;
     let stored = log.state().map_err(StartError::Read)?;
     let snapshot = Snapshots::open(&directory.join(SNAPSHOT_DIRECTORY), key)?.newest_usable(stored.purged)?;
@@ -96,7 +109,8 @@ pub fn replay(directory: &Path, key: Arc<SealingKey>) -> Result<Option<Replayed>
             if stored.committed.is_none_or(|committed| at.index > committed.index) {
                 known.add(&state);
             }
-            apply(&mut state, at, content)?;
+            let events = apply(&mut state, at, content)?;
+            after_entry(&mut state, &events);
             last = Some(at);
         }
     }
@@ -122,25 +136,27 @@ fn read_snapshot(snapshot: &SnapshotFile) -> Result<State, StartError> {
     reader.finish().map_err(unusable)
 }
 
-fn apply(state: &mut State, at: Position, content: Bytes) -> Result<(), StartError> {
+fn apply(state: &mut State, at: Position, content: Bytes) -> Result<Vec<Event>, StartError> {
     let unknown = |error: &dyn std::fmt::Display| {
         unusable(format!("log entry {}: {error}; install the version of Muster that wrote it", at.index))
     };
     let revision = Revision(at.index);
-    match wire::entry_from_disk(at, content).map_err(|error| unknown(&error))?.payload {
-        EntryPayload::Blank => state.apply_blank(revision),
+    Ok(match wire::entry_from_disk(at, content).map_err(|error| unknown(&error))?.payload {
+        EntryPayload::Blank => {
+            state.apply_blank(revision);
+            Vec::new()
+        }
         EntryPayload::Normal(command) => {
             let proposal = muster_wire::decode_proposal(&command.0).map_err(|error| unknown(&error))?;
-            drop(state.apply(revision, &proposal));
+            state.apply(revision, &proposal).events
         }
         EntryPayload::Membership(membership) => {
             let voters =
                 membership.get_joint_config().iter().map(|set| set.iter().copied().map(NodeId).collect());
             let standbys = membership.non_write_voter_ids().map(NodeId).collect();
-            drop(state.apply_membership(revision, voters.collect(), standbys));
+            state.apply_membership(revision, voters.collect(), standbys)
         }
-    }
-    Ok(())
+    })
 }
 
 /// Creates a snapshot of `state` at its revision, with `voter` as the only member, and an empty log that follows it. Blocks.

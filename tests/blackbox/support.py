@@ -1,14 +1,12 @@
 """Test support that does not depend on a cluster: prerequisites, waiting, ports and processes."""
 
 import contextlib
-import functools
 import os
 import random
 import shutil
 import signal
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path

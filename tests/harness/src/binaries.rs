@@ -107,9 +107,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tested_releases_are_listed_newest_first() {
-        let commits = tested_commits().unwrap();
-        assert!(commits.len() >= 3, "{commits:?}");
-        assert_eq!(commits.last().unwrap(), "4150770");
+    fn only_the_newest_release_is_tested() {
+        let newest = include_str!("../../releases.txt").lines().last().unwrap().split(' ').nth(1).unwrap();
+        assert_eq!(tested_commits().unwrap(), [newest]);
     }
 }

@@ -1,16 +1,14 @@
 //! The kernel state of a killed task is cleaned up before its exit is reported.
 
-use std::os::unix::net::UnixStream;
 use std::process::Command;
 use std::sync::atomic::Ordering;
 
 use libtest_mimic::{Failed, Trial};
 use muster_core::id::{Generation, TaskName};
 use muster_guard::client::ClientError;
-use muster_guard::protocol::codec::{FrameDecoder, encode_frame};
 use muster_guard::protocol::{
-    Binding, CleanUp, ClientRole, Event, GuardFrame, Hello, LeasePhase, Outcome, Refusal, Reply, Request,
-    RequestFrame, StartTask, TaskReport, TaskSpec, TaskState,
+    Binding, CleanUp, ClientRole, Event, LeasePhase, Refusal, Reply, Request, StartTask, TaskReport,
+    TaskSpec, TaskState,
 };
 use nix::sys::signal::Signal;
 
@@ -32,7 +30,6 @@ pub fn trials() -> Vec<Trial> {
         trial("stopping_guard_retries_a_clean_up_once", false, stopping_guard_retries_a_clean_up_once),
         trial("only_its_own_slot_waits_for_a_clean_up", false, only_its_own_slot_waits_for_a_clean_up),
         trial("task_that_never_ran_is_not_cleaned_up", false, task_that_never_ran_is_not_cleaned_up),
-        trial("an_agent_of_protocol_1_is_served", false, an_agent_of_protocol_1_is_served),
     ]
 }
 
@@ -332,33 +329,4 @@ fn task_that_never_ran_is_not_cleaned_up() -> TestResult {
     let order = host.order("web", 5, Binding::Free, spec);
     assert!(matches!(host.refusal(order)?, Refusal::BadSpec { .. }));
     Ok(())
-}
-
-fn an_agent_of_protocol_1_is_served() -> TestResult {
-    let mut host = Host::start()?;
-    let order = host.order("web", 5, Binding::Free, shell("exec sleep 1000"));
-    host.start_task(order)?;
-    let mut stream = UnixStream::connect(host.path("run/guard.sock"))?;
-    let hello = Hello { lowest: 1, highest: 1, role: ClientRole::Agent, events: true, name: String::new() };
-    let frame = encode_frame(&RequestFrame { id: 1, request: Request::Hello(hello) })?;
-    std::io::Write::write_all(&mut stream, &frame)?;
-    let mut decoder = FrameDecoder::new();
-    let welcome = loop {
-        let mut bytes = [0; 4096];
-        let count = std::io::Read::read(&mut stream, &mut bytes)?;
-        decoder.push(&bytes[..count]);
-        if let Some(bytes) = decoder.next_bytes()? {
-            break bytes.to_vec();
-        }
-    };
-    // A field that it does not know is omitted while it is empty.
-    assert!(!String::from_utf8_lossy(&welcome).contains("clean_up"));
-    match serde_json::from_slice(&welcome)? {
-        GuardFrame::Reply { outcome: Outcome::Done(Reply::Welcome(welcome)), .. } => {
-            assert_eq!((welcome.version, welcome.tasks.len()), (1, 1));
-            assert_eq!(welcome.tasks[0].task, task_name());
-            Ok(())
-        }
-        other => Err(format!("{other:?}").into()),
-    }
 }

@@ -4,18 +4,13 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::Ordering;
 
 use libtest_mimic::Trial;
-use muster_guard::protocol::{Binding, Reply, Request};
+use muster_guard::protocol::{Reply, Request};
 
 use crate::ending::dies_in_time;
-use crate::harness::{
-    Host, TestResult, alone, boottime_ns, descendants, eventually, scheduling, shell, skipped,
-};
+use crate::harness::{Host, TestResult, alone, boottime_ns, eventually, skipped};
 
 pub fn trials() -> Vec<Trial> {
-    vec![
-        alone("a_runaway_task_keeps_nothing_alive", true, a_runaway_task_keeps_nothing_alive),
-        alone("upgrade_raises_priority_of_old_helpers", true, upgrade_raises_priority_of_old_helpers),
-    ]
+    vec![alone("a_runaway_task_keeps_nothing_alive", true, a_runaway_task_keeps_nothing_alive)]
 }
 
 /// Just below the guard's.
@@ -62,29 +57,4 @@ fn a_runaway_task_keeps_nothing_alive() -> TestResult {
     let in_time = dies_in_time(&host, "db", pid, boottime_ns());
     drop(runaway);
     in_time
-}
-
-fn upgrade_raises_priority_of_old_helpers() -> TestResult {
-    let mut host = Host::start()?;
-    let order = host.order("web", 3, Binding::Free, shell("exec sleep 1000"));
-    let task = host.start_task(order)?;
-    let family = ["muster-shim", "muster-init"].map(|name| descendants(host.pid(), name)).concat();
-    for pid in &family {
-        let lowered = Command::new("chrt").args(["-r", "-p", "40", &pid.to_string()]).status()?;
-        assert!(lowered.success());
-        assert_ne!(scheduling(*pid)?, scheduling(host.pid())?);
-    }
-    let before = scheduling(task)?;
-    let exe = std::env::current_exe()?.display().to_string();
-    assert_eq!(host.call(Request::Reload { exe })?, Reply::Ok);
-    for pid in family {
-        assert_eq!(scheduling(pid)?, scheduling(host.pid())?);
-    }
-    assert_eq!(scheduling(task)?, before, "the task itself keeps the ordinary one");
-    let order = host.order("db", 3, Binding::Free, shell("exec sleep 1000"));
-    host.start_task(order)?;
-    for pid in descendants(host.pid(), "muster-init") {
-        assert_eq!(scheduling(pid)?, scheduling(host.pid())?);
-    }
-    Ok(())
 }

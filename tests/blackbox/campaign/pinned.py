@@ -62,13 +62,15 @@ def drain_two_members(step: Step) -> float:
 
 
 def drain_bound_service(step: Step) -> float:
-    """A service with local data is removed and applied again, and its host is drained. A host may then lose its power."""
+    """A service with local data is removed and applied again, and its host is drained. A host may then lose power."""
     world, name = step.world, "uploads"
     starts = write_file(world, "bound-starts", "")
     data = world.site.dir / "bound-data"
     data.mkdir(exist_ok=True)
     text = service_file(name, script=f"echo $MUSTER_NODE >> {starts}; exec sleep 86400")
-    text = text.replace("[[service.task]]", f'[[service.task]]\nmounts = [{{ device = "{data}", path = "{data}", type = "bind" }}]')
+    text = text.replace(
+        "[[service.task]]", f'[[service.task]]\nmounts = [{{ device = "{data}", path = "{data}", type = "bind" }}]'
+    )
 
     def verify() -> None:
         nodes = sorted(set(starts.read_text().split()))

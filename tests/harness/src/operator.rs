@@ -22,8 +22,23 @@ const REMOVAL_LIMIT: Duration = Duration::from_secs(15);
 pub fn declarations(file: &str) -> Result<Vec<v1::ServiceSpec>, HarnessError> {
     let wrong = |e: &dyn std::fmt::Display| HarnessError::ServiceFile(e.to_string());
     let file: ServiceFile = toml::from_str(file).map_err(|e| wrong(&e))?;
-    let specs: Vec<ServiceSpec> = file.try_into().map_err(|e| wrong(&e))?;
+    let mut specs: Vec<ServiceSpec> = file.try_into().map_err(|e| wrong(&e))?;
+    specs.iter_mut().for_each(declare_stamps_as_shared);
     Ok(specs.iter().map(muster_wire::spec_to_proto).collect())
+}
+
+/// All hosts share the directory in which a container stamps, and which it mounts at the same path. It must not bind the instance.
+fn declare_stamps_as_shared(spec: &mut ServiceSpec) {
+    let mut shared = Vec::new();
+    for volume in spec.containers().flat_map(|container| &container.volumes) {
+        if let Some((source, target)) = volume.split_once(':')
+            && source == target
+            && spec.local_data().any(|name| name == source)
+        {
+            shared.push(source.to_owned());
+        }
+    }
+    spec.placement.portable_data.extend(shared);
 }
 
 /// Returns the ID of a new client's first request.

@@ -254,6 +254,7 @@ fn conflicts_with_the_host(cluster: &mut Cluster) -> TestResult {
     is_reported(cluster, "n1", "program_replaced", "/server, which has been replaced")?;
     shell(cluster, "n2", "rm /run/systemd/units/*")?;
     cluster.ctl(&["service", "remove", "server", "db", "--yes"]).succeeds()?;
+    cluster.ctl(&["service", "delete-data", "db", "--yes"]).succeeds()?;
     is_resolved(cluster)
 }
 

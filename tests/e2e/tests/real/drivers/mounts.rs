@@ -228,7 +228,8 @@ pub fn are_refused(cluster: &mut Cluster) -> TestResult {
              mounts = [{{ {mount} }}]\n[service.task.exec]\ncommand = [\"/bin/sleep\", \"1000\"]\n"
         ))?;
         cluster.ctl(&["service", "explain", SERVICE]).within(limit).eventually_prints(words)?;
-        cluster.api().remove_service(SERVICE)
+        cluster.api().remove_service(SERVICE)?;
+        cluster.ctl(&["service", "delete-data", SERVICE, "--yes"]).succeeds().map(drop)
     };
     let (device, other) = (&plain.device, &guarded.device);
     for (mount, words) in [

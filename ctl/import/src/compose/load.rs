@@ -39,19 +39,8 @@ pub struct Project {
     pub variables: Variables,
 }
 
-/// Reads a text file, and normalizes its line endings.
-fn read(path: &Path) -> Result<String, String> {
-    muster_text::decode(&read_bytes(path)?)
-        .map_err(|wrong| format!("{}: {}", path.display(), wrong.with_line()))
-}
-
-/// Reads a secret or a config, which keeps its line endings.
-pub fn read_value(path: &Path) -> Result<String, String> {
-    muster_text::decode_value(&read_bytes(path)?)
-        .map_err(|wrong| format!("{}: {}", path.display(), wrong.with_line()))
-}
-
-fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
+/// Reads a text file. As in Compose, values keep their line endings.
+pub fn read(path: &Path) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", path.display());
     if !std::fs::metadata(path).map_err(failed)?.is_file() && path != Path::new("/dev/null") {
         return Err(format!("{}: not a regular file", path.display()));
@@ -63,7 +52,7 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(format!("{}: larger than 4 MiB", path.display()));
     }
-    Ok(bytes)
+    muster_text::decode_value(&bytes).map_err(|wrong| format!("{}: {}", path.display(), wrong.with_line()))
 }
 
 /// Loads the project of the file `path`, whose content is `content`.

@@ -59,7 +59,7 @@ impl Storage {
         for (name, value) in project.model.table("configs").0 {
             let part = |key| value.get(key).and_then(text);
             let content = match part("file") {
-                Some(file) => load::read_value(Path::new(&file))
+                Some(file) => load::read(Path::new(&file))
                     .map_err(|why| format!("{why}; or copy it to every host, and list it in volumes")),
                 None => part("content")
                     .or_else(|| project.variables.get(&part("environment")?))

@@ -36,7 +36,7 @@ impl Secrets {
             let value =
                 match (source.get("file").and_then(text), source.get("environment").and_then(text)) {
                     (Some(file), _) => {
-                        let value = load::read_value(Path::new(&file));
+                        let value = load::read(Path::new(&file));
                         Some(value.map_err(|why| {
                             format!("secrets.{name}: {why}; encode binary data with base64")
                         })?)

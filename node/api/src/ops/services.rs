@@ -46,8 +46,13 @@ impl Operations {
 
         let specs = specs(&self.state(), request.services)?;
         Box::pin(self.check_certificates(context, &specs)).await?;
-        if !request.replace_data {
-            Box::pin(self.check_keeps_data(context, &specs)).await?;
+        if !request.replace_data
+            && let Err(error) = Box::pin(self.check_keeps_data(context, &specs)).await
+        {
+            // Do not ask for a confirmation after which the file would be refused.
+            let state = completion::with_secrets(&self.state(), generated);
+            state.check_declarations(&specs, None).map_err(ApiError::from)?;
+            return Err(error);
         }
         let mut warnings = warnings(&self.state(), &specs);
         warnings.extend(port_warnings(&self.state(), &specs, &self.handles.balancer_addresses));

@@ -1,13 +1,11 @@
 """The attempts of a job on their host: results, time limits, restarts of the agent and the guard, and logs."""
 
-import contextlib
 import json
 import os
 import random
 import re
 import signal
 import socket
-import threading
 import time
 from pathlib import Path
 from typing import Any
@@ -79,7 +77,7 @@ def outcome(run: Any) -> tuple[str, int | None]:
 
 def guard_tasks(node: Node, job: Job) -> list[Any]:
     """Returns the guard's entries for a job, as an observer sees them."""
-    hello = {"lowest": 1, "highest": 1, "role": "observer", "events": False}
+    hello = {"lowest": 5, "highest": 5, "role": "observer", "events": False}
     request = json.dumps({"id": 1, "request": {"hello": hello}}).encode()
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(str(node.socket.parent / "guard.sock"))
@@ -248,35 +246,6 @@ def test_a_lost_attempt_is_repeated_and_its_output_is_reported_missing(cluster: 
     node.start()
     cluster.wait_healthy()
     assert job.logs(number) == ["attempt 1", "attempt 2"]
-
-
-def relay(source: socket.socket, target: socket.socket) -> None:
-    with contextlib.suppress(OSError):
-        while data := source.recv(1 << 20):
-            target.sendall(data.replace(b'"request":{"attempt"', b'"request":{"unknown"'))
-
-
-def test_a_guard_that_keeps_no_record_runs_no_job() -> None:
-    """A proxy renames the request, so the guard refuses it as an older version does."""
-    with Cluster(nodes=1) as cluster, contextlib.ExitStack() as stack:
-        [node] = cluster.nodes
-        job = Job(cluster, "refused", task("main", "mark up"))
-        node.kill_agent()
-        path = node.socket.parent / "guard.sock"
-        to_guard, listener = (stack.enter_context(socket.socket(socket.AF_UNIX)) for _ in range(2))
-        to_guard.connect(str(path))
-        path.unlink()
-        listener.bind(str(path))
-        listener.listen()
-        listener.settimeout(TIMEOUT)
-        node.start(wait=False)
-        to_agent = stack.enter_context(listener.accept()[0])
-        for ends in ((to_agent, to_guard), (to_guard, to_agent)):
-            threading.Thread(target=relay, args=ends, daemon=True).start()
-        cluster.wait_healthy()
-        run = job.run()
-        assert (run["state"], job.marks()) == ("failed", [])
-        assert "systemctl reload muster-guard" in run["message"]
 
 
 @pytest.mark.long

@@ -82,17 +82,10 @@ def test_a_read_only_primary_is_reported_and_stays(site):
     assert site.settle()[0] is primary
 
 
-def test_a_database_that_is_applied_again_names_its_last_primary(site):
-    last = site.settle()[0].name
+def test_a_database_that_is_applied_again_has_its_rows(site):
+    site.settle()
     site.run("service", "remove", "db", "--yes")
-    done = site.run("service", "apply", "-f", "-", input=SERVICE.format(site.mounts), check=False)
-    assert done.returncode == 1 and f'adopt = "{last}"' in done.stderr, done
-
-    site.apply(SERVICE.format(site.mounts) + f'adopt = "{last}"\n', "--detach")
-    wait_for(lambda: site.replication()["primary"] == last, "the adoption")
-    for host in site.nodes:
-        if host.name != last:
-            wait_for(lambda: site.run("service", "reinit", "db", "--node", host.name, "--yes"), "a new copy")  # noqa: B023
+    site.apply(SERVICE.format(site.mounts))
     assert site.settle()[0].sql("SELECT count(*) FROM ledger WHERE id > 0") == "100"
 
 

@@ -54,7 +54,7 @@ CLOSED = """
     createSecret putSecret removeSecret rotateSecretsKey listUsers getUser putUser createUser removeUser
     issueCertificate revokeUserCertificates createApiToken listApiTokens revokeApiToken listJoinTokens createJoinToken
     revokeJoinToken listCertificates renewCertificate revokeNodeCertificates getCa rotateCa finishCaRotation listHooks
-    getHook putHook removeHook testHook getBackups disableBackups restoreService dismissGap
+    getHook putHook removeHook testHook getBackups disableBackups restoreService dismissGap deleteServiceData
 """
 
 

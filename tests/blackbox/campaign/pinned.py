@@ -77,9 +77,12 @@ def drain_bound_service(step: Step) -> float:
         if len(nodes) != 1:
             world.story.violate("bound", f"an instance with local data has started on {' and '.join(nodes)}")
 
+    def delete_data() -> None:
+        world.operate("service", "delete-data", name)
+
     deploy(step, name, text, 1, verify)
     [home] = running_on(world, name)
-    step.round.finishers.append(lambda: world.operate("service", "delete-data", name))
+    step.round.finishers.append(delete_data)
     step.round.afterwards.append(["undrain", home])
     remove(world, name)
     world.operate("drain", home, "--detach")

@@ -14,7 +14,8 @@ VOLATILE = re.compile(
 # Prose and measurements, which may also be null.
 OPTIONAL = re.compile(
     r"message|reason|hint|remedy|\w*obstacle|waiting|diff"
-    r"|usage|position|lag|matched_index|leader_contact_ms|headroom_ms|least_ms|(age|duration|detect|place|start|health|total)_ms"
+    r"|usage|space|position|lag|matched_index|leader_contact_ms|headroom_ms|least_ms"
+    r"|(age|duration|detect|place|start|health|total)_ms"
 )
 # The fields that identify an element of these lists. In other lists, that is `name` or else the position.
 IDENTITY = {

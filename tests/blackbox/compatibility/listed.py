@@ -24,7 +24,6 @@ _DURATIONS = "Files and options have one syntax for durations, with fractions, a
 LISTED: list[Listed] = [
     Listed(_AFTER_REMOVAL, "*[data_unused orders*]: absent -> *", _UNUSED_DATA),
     Listed(("schema", "openapi"), '*.pattern: "^*[0-9]+*ms*" -> "^*([0-9]+d)?*"', _DURATIONS),
-    Listed(("openapi",), "*.minLength: absent -> 2", _DURATIONS),
 ]
 
 

@@ -13,8 +13,6 @@ LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
 MEASURED = re.compile(r"muster_(\w+_(total|seconds|bytes|info|index)|raft_term|revision|problems|replication_timeline)")
 # Exceptions to `MEASURED`.
 EXACT = {"muster_job_runs_total", "muster_lease_duration_seconds", "muster_node_memory_used_bytes"}
-# The kinds of probes that the newest release lacks. Each adds series to a metric.
-NEW_PROBES = {"reserve", "scrape"}
 
 
 def tables(output: str) -> dict[str, dict[str, Columns]]:
@@ -43,6 +41,6 @@ def metrics(output: str) -> dict[str, Any]:
             found[name]["series"] = Members(
                 (" ".join(text for _, text in sorted(labels.items()) if text), value)
                 for labels, value in series
-                if labels.get("kind") not in OF_THE_MACHINE | NEW_PROBES
+                if labels.get("kind") not in OF_THE_MACHINE
             )
     return found

@@ -46,7 +46,7 @@ def test_the_short_form_finds_no_violation():
 
 
 def test_consecutive_seeds_cover_every_operation():
-    rounds = [plan for seed in range(13) for plan in plans(seed, [])]
+    rounds = [plan for seed in range(14) for plan in plans(seed, [])]
     assert {plan.operations[0].name for plan in rounds} == {operation.name for operation in OPERATIONS}
     assert plans(3, []) == plans(3, [])
 

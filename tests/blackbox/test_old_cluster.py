@@ -2,15 +2,17 @@
 
 import json
 import os
+import shlex
 import shutil
 import tarfile
+import time
 from pathlib import Path
 
 import pytest
 
 from cluster import Cluster
 from hosts import require_namespaces
-from support import REPOSITORY, background, binary, wait_for
+from support import REPOSITORY, background, binary, missing, wait_for
 
 
 class OldCluster(Cluster):
@@ -34,7 +36,8 @@ class OldCluster(Cluster):
         self.bin_dir.mkdir()
         (self.bin_dir / "musterctl").symlink_to(binary("musterctl"))
         agent = self.bin_dir / "muster"
-        agent.write_text(f'#!/bin/sh\nexec nsenter --net=/proc/{holder.pid}/ns/net {binary("muster")} "$@"\n')
+        command = ["nsenter", f"--net=/proc/{holder.pid}/ns/net", *self.at_recorded_time(), binary("muster")]
+        agent.write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
         agent.chmod(0o755)
 
         for shown in self.shown["status"]["nodes"]:
@@ -44,6 +47,14 @@ class OldCluster(Cluster):
             shutil.copytree(self.recording / node.name, node.data_dir)
             adopt_identity(node.data_dir / "identity.json")
         return self
+
+    def at_recorded_time(self):
+        """Returns a command prefix that sets the clock to an hour after the recording, before certificates expire."""
+        libraries = list(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
+        if not libraries:
+            missing("libfaketime is not installed")
+        offset = round((self.recording / "shown.json").stat().st_mtime + 3600 - time.time())
+        return ["env", f"LD_PRELOAD={libraries[0]}", f"FAKETIME={offset:+}", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
 
 
 def adopt_identity(path):

@@ -1,4 +1,4 @@
-//! What waits for the feature level of this release.
+//! The commands that wait for the feature level of this release.
 
 use muster_base::submit::Submit;
 use muster_core::command::Command;

@@ -345,7 +345,9 @@ impl<'a> Assessment<'a> {
         if choice.awaits_reports() {
             return None;
         }
-        let other = choice.admitted().find(|node| node.id != own && node.has_been_alive())?;
+        let others = choice.admitted().filter(|node| node.id != own && node.has_been_alive());
+        // The obstacle of a host in service is the one to correct.
+        let other = others.min_by_key(|node| node.cordoned || node.maintenance || node.drain.is_some())?;
 
         let why = choice.objection(other).or_else(|| choice.mismatch(other.id, own))?;
         let message = format!(

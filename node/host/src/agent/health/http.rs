@@ -133,7 +133,7 @@ async fn read_final_head(
     }
 }
 
-/// What has arrived of the head of a response. A malformed header does not invalidate the status before it.
+/// The received part of the head of a response. A malformed header does not invalidate the status before it.
 struct Head {
     status: Option<u16>,
     /// The target of a redirect whose head is complete.

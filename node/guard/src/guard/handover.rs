@@ -161,6 +161,8 @@ impl Guard {
             return execute_trial(supervisor, state, arguments);
         };
 
+        // The next call would close it without its owner.
+        drop(state);
         let verdict = kernel::keep_only(verdict, TRIED_FD)?;
         if waitpid(trial, None)? == WaitStatus::Exited(trial, 0) {
             nix::unistd::write(verdict, &[1])?;

@@ -3,6 +3,7 @@
 use muster_base::submit::Submit;
 use muster_core::command::Command;
 use muster_core::id::NodeId;
+use muster_core::problem::kind;
 use muster_core::state::features;
 use muster_core::time::Timing;
 use muster_proto::v1;
@@ -19,6 +20,11 @@ async fn raise(solo: &Solo) {
     solo.write_as_older_agent(Command::RaiseFeatures { to: features::HIGHEST }).await;
 }
 
+async fn reports_pending_upgrade(solo: &Solo) -> bool {
+    let status = solo.cluster().get_status(v1::GetStatusRequest::default()).await.unwrap().into_inner();
+    status.problems.iter().any(|problem| problem.kind == kind::UPGRADE_PENDING)
+}
+
 /// Applies a service, and returns the code of a refusal.
 async fn apply(solo: &Solo, service: v1::ServiceSpec) -> Result<(), String> {
     let request = v1::ApplyRequest { services: vec![service], ..Default::default() };
@@ -28,6 +34,7 @@ async fn apply(solo: &Solo, service: v1::ServiceSpec) -> Result<(), String> {
 #[tokio::test]
 async fn only_new_keys_wait_for_the_end_of_an_upgrade() {
     let solo = Solo::start_at(features::PREVIOUS).await;
+    assert!(!reports_pending_upgrade(&solo).await);
     let mut spec = muster_fixtures::service("db");
     assert_eq!(apply(&solo, muster_wire::spec_to_proto(&spec)).await, Ok(()));
 
@@ -46,11 +53,15 @@ async fn an_older_state_takes_only_registrations_until_it_is_raised_and_then_get
     let solo = Solo::start_at(features::PREVIOUS - 1).await;
     assert_eq!(apply(&solo, exec_service("db", &[])).await, Err("MU1035".to_owned()));
 
+    assert!(reports_pending_upgrade(&solo).await);
+
     let (early, ()) =
         tokio::join!(biased; solo.handles.proposer.submit(Command::SetTiming(Timing::WAN)), raise(&solo));
     let raised = solo.state().modified_revision.all;
     assert!(early.unwrap().revision > raised, "a command of the agent has preceded the raise");
     assert_eq!(apply(&solo, exec_service("db", &[])).await, Ok(()));
+
+    assert!(!reports_pending_upgrade(&solo).await);
 
     let snapshot = async {
         while solo.handles.raft.status().snapshot.is_none_or(|snapshot| snapshot.index < raised.0) {

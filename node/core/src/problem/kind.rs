@@ -203,6 +203,9 @@ problem_kinds! {
     /// The voters differ from the [settings](../how-to/operations.md#voters-timing-and-network-maintenance). Advisory if the
     /// nodes have several zones, and one holds so many voters that its loss would lose the quorum.
     VOTERS = "voters": Host, Warning, None, Step("see 'musterctl cluster show'");
+    /// The cluster [has started from an older release](../how-to/upgrade.md#from-an-older-release), and its feature level is not
+    /// raised yet. Agents of this version start nothing, and a leader of this version replaces no lost host.
+    UPGRADE_PENDING = "upgrade_pending": Host, Critical, None, InMessage;
     /// The cluster is paused, and lost hosts are not replaced.
     PAUSED = "paused": Host, Warning, None, InMessage;
     /// A host does not hold the configured lease, a host [has restarted during a

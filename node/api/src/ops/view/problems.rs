@@ -6,6 +6,7 @@ use muster_core::problem::{HostReport, Problem, kind};
 use muster_core::reason::Cause;
 use muster_core::scheduler;
 use muster_core::spec::HostPath;
+use muster_core::state::features::PREVIOUS_RELEASE;
 use muster_core::state::node::Node;
 use muster_proto::v1;
 
@@ -69,8 +70,9 @@ impl View<'_> {
         // Advice must not push a failure past the limit of the list.
         let (backup_advice, backup_failures): (Vec<_>, Vec<_>) =
             self.backup_problems().partition(|problem| problem.advisory);
-        self.lease_problems()
+        self.pending_upgrade()
             .into_iter()
+            .chain(self.lease_problems())
             .chain(self.voting_problems())
             .chain(derived)
             .chain(self.replication_problems())
@@ -87,6 +89,14 @@ impl View<'_> {
             .chain(self.state.monitoring_advice().map(from_state))
             .take(MAX_LISTED)
             .collect()
+    }
+
+    fn pending_upgrade(&self) -> Option<v1::Problem> {
+        let obstacle = self.state.require_upgraded().err().filter(|_| self.state.awaits_raise())?;
+        let message = format!(
+            "the cluster's state is older than Muster {PREVIOUS_RELEASE}, so this version starts nothing yet: {obstacle}"
+        );
+        Some(cluster_problem(kind::UPGRADE_PENDING, message))
     }
 
     fn backup_problems(&self) -> impl Iterator<Item = v1::Problem> {

@@ -160,6 +160,7 @@ fn described(zone: &str) -> NodeDescription {
         addresses: vec!["127.0.0.1:7420".into()],
         labels: [("zone".to_owned(), zone.to_owned())].into(),
         version: "0.1.0".into(),
+        features: (features::LOWEST, features::HIGHEST),
         ..NodeDescription::default()
     }
 }
@@ -197,7 +198,6 @@ fn a_slow_link_between_two_voters_costs_the_margin_and_makes_the_third_zone_crit
 #[test]
 fn a_new_leader_that_has_had_no_response_knows_that_a_change_of_the_voters_is_due() {
     let mut log = Log::of_three();
-    log.state.features = features::HIGHEST;
     log.state.voting.count = Some(VoterCount::Fixed(1));
     let facts = Facts { leader: Some(NodeId(1)), reachable: [NodeId(1)].into(), ..Facts::default() };
     let is_settled = |log: &Log| {
@@ -354,7 +354,6 @@ fn node_that_does_not_replicate_causes_a_warning() {
     let mut log = Log::of_three();
     assert!(log.status().warnings.is_empty());
     let session = *log.state.sessions.keys().next().unwrap();
-    log.state.features = features::HIGHEST;
     log.write(Command::NoteAgent { session, gone: true, not_replicating: true });
     let status = log.status();
     assert_eq!(status.nodes[0].agent, "down");
@@ -463,11 +462,6 @@ fn surplus_instances_are_marked_unwanted() {
 #[test]
 fn rollout_status_shows_progress() {
     let mut log = Log::of_three();
-    for (node, known) in log.state.nodes.clone() {
-        let description = NodeDescription { features: (1, features::HIGHEST), ..known.description };
-        log.write(Command::DescribeNode { node, description });
-    }
-    log.write(Command::RaiseFeatures { to: features::HIGHEST });
     let progress = |log: &Log| {
         let status = service(&log.status(), "web").rollout_status.clone().unwrap();
         (status.state, status.updated, status.outdated)

@@ -96,6 +96,7 @@ impl Target for Muster {
                         service: name,
                         act,
                         conditions: None,
+                        replace_data: false,
                     })
                     .await
                     .map(drop)

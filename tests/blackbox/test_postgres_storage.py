@@ -262,7 +262,11 @@ def test_a_tablespace_can_be_created_during_a_copy(site):
     apply(site, 'copy_rate = "8M"')
     primary, host, _ = site.settle()
     # This table is sent first, and delays the data directory with its links by two seconds.
-    primary.sql("CREATE TABLE filler TABLESPACE fast AS SELECT repeat('x', 1000) FROM generate_series(1, 14000)")
+    primary.sql("CREATE TABLE filler (content text) TABLESPACE fast")
+    # The primary keeps only 4 MB of WAL, so both standbys must receive each part before the next one.
+    for _ in range(7):
+        primary.sql("INSERT INTO filler SELECT repeat('x', 1000) FROM generate_series(1, 2000)")
+        wait_for(lambda: len({each.sql("SELECT count(*) FROM filler") for each in site.nodes}) == 1, "the standbys")
     reinit(site, host)
     sending = "SELECT count(*) FROM pg_stat_progress_basebackup WHERE phase = 'streaming database files'"
     wait_for(lambda: primary.sql(sending) == "1", "the copy to begin", interval=0.1)

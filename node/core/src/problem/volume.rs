@@ -347,7 +347,7 @@ impl<'a> Assessment<'a> {
         }
         let others = choice.admitted().filter(|node| node.id != own && node.has_been_alive());
         // The obstacle of a host in service is the one to correct.
-        let other = others.min_by_key(|node| node.cordoned || node.maintenance || node.drain.is_some())?;
+        let other = others.min_by_key(|node| choice.unfit(node).is_some())?;
 
         let why = choice.objection(other).or_else(|| choice.mismatch(other.id, own))?;
         let message = format!(

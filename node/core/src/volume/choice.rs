@@ -71,7 +71,7 @@ impl<'a> Choice<'a> {
     }
 
     /// Why a node cannot take a copy, whatever its pool.
-    fn unfit(&self, node: &Node) -> Option<&'static str> {
+    pub(crate) fn unfit(&self, node: &Node) -> Option<&'static str> {
         let spec = self.state.services.get(self.service).map(|service| &service.spec);
         if !self.state.session_of(node.id).is_some_and(|session| session.is_responsive()) {
             Some("is not responding")
